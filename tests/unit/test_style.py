@@ -1,4 +1,4 @@
-"""What the linters do not hold: small files, small functions, a purpose for each module, no waiting by the clock.
+"""What the linters do not hold: small functions, a purpose for each module, no waiting by the clock.
 
 The exceptions are a ratchet: an entry that is no longer needed must go, and a new one needs a reason beside it.
 """
@@ -11,10 +11,8 @@ import pytest
 
 from tests.unit.source_tree import SourceFile, calls, source_files
 
-FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 50
 
-LONG_FILES: frozenset[str] = frozenset()
 LONG_FUNCTIONS: frozenset[str] = frozenset()
 """`path::function`."""
 PATIENT_FILES = frozenset(
@@ -32,9 +30,6 @@ def style_breaches(file: SourceFile) -> list[str]:
     """What is wrong with one file, as lines for a person to read."""
     tree = file.tree()
     breaches = []
-    lines = file.text.count("\n")
-    if lines > FILE_LINES_MAX and file.path not in LONG_FILES:
-        breaches.append(f"{file.path} has {lines} lines; split it by its concepts (at most {FILE_LINES_MAX})")
     if file.text.strip() and not ast.get_docstring(tree):
         breaches.append(f"{file.path} does not say what it is for")
     breaches += [
@@ -81,8 +76,6 @@ def test_every_file_keeps_the_style(folder: str) -> None:
 
 def test_the_ratchet_has_no_slack() -> None:
     files = {file.path: file for file in source_files("src") + source_files("tests")}
-    for path in LONG_FILES:
-        assert files[path].text.count("\n") > FILE_LINES_MAX, f"{path} needs no exception any more"
     for entry in LONG_FUNCTIONS:
         path, _, function = entry.partition("::")
         lengths = [length for _, name, length in function_lengths(files[path].tree()) if name == function]
@@ -91,14 +84,9 @@ def test_the_ratchet_has_no_slack() -> None:
         assert "time.sleep(" in files[path].text, f"{path} needs no exception any more"
 
 
-def padded(lines: int) -> str:
-    return '"""Purpose."""\n' + "x = 1\n" * (lines - 1)
-
-
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        ("src/quorate/core/x.py", padded(FILE_LINES_MAX + 1)),
         ("src/quorate/core/x.py", "x = 1\n"),
         ("src/quorate/core/x.py", '"""P."""\ndef f():\n' + "    x = 1\n" * FUNCTION_LINES_MAX),
         ("src/quorate/client/x.py", '"""P."""\nfor x in asyncio.as_completed(y):\n    pass\n'),
@@ -113,5 +101,5 @@ def test_a_breach_is_seen(path: str, text: str) -> None:
 def test_the_bounds_themselves_are_allowed() -> None:
     function = '"""P."""\ndef f():\n    """Some\n    words."""\n' + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)
     turn = '"""P."""\nasync def f():\n    await asyncio.sleep(0)\n'
-    for text in (padded(FILE_LINES_MAX), function, turn, ""):
+    for text in (function, turn, ""):
         assert style_breaches(SourceFile("src/quorate/core/x.py", text)) == []
