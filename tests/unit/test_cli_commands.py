@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 import hiredis
 import pytest
 
+from quorate.cli import exit_codes
 from quorate.cli.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
 from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, Unavailable
@@ -218,6 +220,13 @@ def test_every_command_has_help_with_an_example(capfd: pytest.CaptureFixture[str
         assert "--json" in text or name in ("bucket", "secret", "start", "user"), name
 
 
+def test_help_lists_every_command_and_exit_code_once(capfd: pytest.CaptureFixture[str]) -> None:
+    assert run(["--help"]) == 0
+    terms = re.findall(r"^  (\w+)  +\S", capfd.readouterr().out, re.MULTILINE)
+    codes = [str(code) for name, code in vars(exit_codes).items() if name.isupper() and isinstance(code, int)]
+    assert sorted(terms) == sorted([*COMMANDS, *codes])
+
+
 def test_help_lists_the_simulator_without_importing_it() -> None:
     code = """
 import sys
@@ -226,7 +235,7 @@ assert run(["--help"]) == 0
 sys.exit(any(name.startswith("quorate_testing") for name in sys.modules))
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert "Simulate whole clusters" in done.stdout
+    assert "sim" in done.stdout.split()
 
 
 def test_error_replies_become_the_errors_that_they_stand_for() -> None:

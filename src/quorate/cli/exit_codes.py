@@ -13,6 +13,21 @@ UNAVAILABLE = 5
 OUTCOME_UNKNOWN = 6
 CONDITION_NOT_MET = 7
 INTERRUPTED = 130
+BROKEN_PIPE = 141
+
+MEANINGS = {
+    OK: "Success.",
+    ERROR: "Error. For `status`: the cluster needs attention.",
+    USAGE: "Wrong usage.",
+    SIBLINGS: "The key has siblings.",
+    NOT_FOUND: "Not found.",
+    UNAVAILABLE: "Unavailable: nothing was done. For `backup`: some nodes are missing, but no write is.",
+    OUTCOME_UNKNOWN: "Outcome unknown: the write may have been done.",
+    CONDITION_NOT_MET: "The condition was not met: nothing was written.",
+    INTERRUPTED: "Interrupted by Ctrl-C.",
+    BROKEN_PIPE: "The program that reads the output closed the pipe.",
+}
+"""Every exit code, as `quorate --help` explains it."""
 
 
 class NotFound(QuorateError):
@@ -20,7 +35,7 @@ class NotFound(QuorateError):
 
 
 class Ended(QuorateError):
-    """A command that has said everything already and ends with this code."""
+    """Ends a command with this code and no further message."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"exit {code}")
@@ -28,7 +43,7 @@ class Ended(QuorateError):
 
 
 def exit_code(error: QuorateError) -> int:
-    """The exit code that tells a script what `error` tells a person."""
+    """The exit code for `error`."""
     if isinstance(error, Ended):
         return error.code
     for kind, code in (

@@ -12,7 +12,6 @@ from __future__ import annotations
 import difflib
 import importlib
 import json
-import signal
 import sys
 from typing import Any, NoReturn
 
@@ -20,43 +19,60 @@ import click
 
 from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
-from quorate.cli.exit_codes import ERROR, INTERRUPTED, Ended, exit_code
+from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, Ended, exit_code
 from quorate.core.errors import QuorateError
 
-COMMANDS: dict[str, tuple[str, str]] = {
-    "up": ("up", "Run a whole cluster on this machine; Ctrl-C stops it cleanly."),
-    "start": ("start", "Run one node, or all workers of one host."),
-    "doctor": ("doctor", "Check this host for a node that you will start, or that runs."),
-    "status": ("show", "Show the state of every node, and warnings."),
-    "staleness": ("staleness", "Estimate how soon reads see writes, for every r and w."),
-    "members": ("members", "List members and nodes that are waiting to join."),
-    "ring": ("ring", "Show the share of the ring that each node owns."),
-    "where": ("show", "Show the replicas of a key, and what each has stored."),
-    "transfers": ("transfers", "Show the progress of a change of members or buckets."),
-    "join": ("member_changes", "Add a node to the cluster."),
-    "leave": ("member_changes", "Remove a node from the cluster."),
-    "replace": ("member_changes", "Replace a node with a new one."),
-    "weight": ("member_changes", "Change a node's share of the data."),
-    "relocate": ("member_changes", "Change a node's host or zone."),
-    "abort": ("member_changes", "Abort the change in progress."),
-    "force": ("force", "Remove nodes that are lost for good, without a majority."),
-    "secret": ("secret", "Change the cluster secret, or print it for new nodes."),
-    "detach": ("detach", "Turn copies of all nodes into a separate cluster."),
-    "hints": ("hints", "Show hints: writes that are stored for unreachable nodes."),
-    "repair": ("repair", "Verify and compare all replicas now, and repair what differs."),
-    "backup": ("backup", "Back up the running cluster, and list and verify backups."),
-    "restore": ("restore", "Load a backup into a cluster."),
-    "put": ("values", "Store a value."),
-    "get": ("values", "Print a value."),
-    "delete": ("values", "Delete a key."),
-    "keys": ("values", "List the keys of a bucket."),
-    "bucket": ("bucket", "Show and set the properties of buckets."),
-    "user": ("user", "Show and change users, their rights and passwords."),
-    "import": ("transfer", "Load a JSON Lines or CSV file into a bucket."),
-    "export": ("transfer", "Write a bucket to a JSON Lines file."),
-    "bench": ("", "Measure throughput and latency of a cluster."),
-    "sim": ("", "Simulate whole clusters with faults, and check what they did."),
+GROUPS: dict[str, dict[str, tuple[str, str]]] = {
+    "Run nodes": {
+        "up": ("up", "Run a whole cluster on this machine."),
+        "start": ("start", "Run one node, or all workers of one host."),
+        "doctor": ("doctor", "Check that this host is fit to run a node."),
+    },
+    "Read and write data": {
+        "put": ("values", "Store a value."),
+        "get": ("values", "Print a value."),
+        "delete": ("values", "Delete a key."),
+        "keys": ("values", "List the keys of a bucket."),
+        "bucket": ("bucket", "Show and set the properties of buckets."),
+        "import": ("transfer", "Load a JSON Lines or CSV file into a bucket."),
+        "export": ("transfer", "Write a bucket to a JSON Lines file."),
+    },
+    "Inspect the cluster": {
+        "status": ("show", "Show the state of every node, and warnings."),
+        "members": ("members", "List members and nodes that are waiting to join."),
+        "ring": ("ring", "Show each node's share of the ring."),
+        "where": ("show", "Show the replicas of a key, and what each has stored."),
+        "hints": ("hints", "Show the writes that are stored for unreachable nodes."),
+        "staleness": ("staleness", "Estimate how soon reads see writes, for every r and w."),
+    },
+    "Change the members": {
+        "join": ("member_changes", "Add a node to the cluster."),
+        "leave": ("member_changes", "Remove a node from the cluster."),
+        "replace": ("member_changes", "Replace a node with a new one."),
+        "weight": ("member_changes", "Change a node's share of the data."),
+        "relocate": ("member_changes", "Change a node's host or zone."),
+        "transfers": ("transfers", "Show the progress of a membership or bucket change."),
+        "abort": ("member_changes", "Abort the change in progress."),
+        "force": ("force", "Remove permanently lost nodes without a majority."),
+    },
+    "Back up and repair": {
+        "backup": ("backup", "Back up the running cluster, and list and verify backups."),
+        "restore": ("restore", "Load a backup into a cluster."),
+        "repair": ("repair", "Verify and compare all replicas, and repair differences."),
+        "detach": ("detach", "Turn copies of all nodes into a separate cluster."),
+    },
+    "Control access": {
+        "user": ("user", "Show and change users, their rights and passwords."),
+        "secret": ("secret", "Change the cluster secret, or print it for new nodes."),
+    },
+    "Measure and test": {
+        "bench": ("", "Measure throughput and latency of a cluster."),
+        "sim": ("", "Simulate clusters under faults, and check the results."),
+    },
 }
+"""The commands by task, as `--help` lists them."""
+
+COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 """Command → (module of this package, one-line help). The module's attribute is `<command>_command`.
 
 Commands without a module come from another package, which names them in the entry point group `quorate.commands`.
@@ -79,7 +95,7 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """As in click, but a mistyped command is answered with those that are like it."""
+        """As in click, but suggest similar commands for a mistyped one."""
         if args and args[0] not in COMMANDS and not args[0].startswith("-"):
             near = difflib.get_close_matches(args[0], COMMANDS, n=2)
             meant = f" Did you mean {' or '.join(repr(name) for name in near)}?" if near else ""
@@ -87,8 +103,14 @@ class LazyGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for task, commands in GROUPS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), text) for name, (_, text) in commands.items()])
+
+    def format_epilog(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Exit codes"):
+            formatter.write_dl([(str(code), meaning) for code, meaning in MEANINGS.items()])
 
 
 def _command_of_another_package(name: str) -> click.Command:
@@ -103,12 +125,10 @@ def _command_of_another_package(name: str) -> click.Command:
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
 @click.version_option(package_name="quorate", message=f"%(prog)s %(version)s ({BUILD})")
 def cli() -> None:
-    """Quorate: an always-writable key-value store.
+    """Quorate: a distributed key-value store that stays writable when nodes fail.
 
     Start with `quorate up`, then `quorate put carts alice milk` and `quorate get carts alice`.
-
-    \b
-    Exit codes: 0 ok, 1 error, 2 usage, 3 siblings found, 4 not found, 5 unavailable, 6 outcome unknown.
+    Add --help to any command for its options and examples.
     """
 
 
@@ -140,7 +160,7 @@ def run(arguments: list[str]) -> int:
 
 
 def report(error: QuorateError, as_json: bool) -> None:
-    """Say what went wrong, on stderr."""
+    """Print the error on stderr."""
     if as_json:
         kind = type(error).__name__
         click.echo(json.dumps({"error": str(error), "kind": kind, "exit_code": exit_code(error)}), err=True)
@@ -150,12 +170,12 @@ def report(error: QuorateError, as_json: bool) -> None:
 
 
 def _reader_went_away() -> int:
-    """`quorate keys b | head` is no failure of ours: end as other tools do, without a word."""
+    """End silently when the pipe is closed, as other tools do: `quorate keys b | head` is not an error."""
     try:
         turn_stdout_to_nowhere()
     except (OSError, ValueError):
         return ERROR
-    return 128 + signal.SIGPIPE
+    return BROKEN_PIPE
 
 
 if __name__ == "__main__":
