@@ -10,7 +10,7 @@
 #   make wheel     build packages in dist/: one with the compiled modules for this platform, one for all
 #   make bench     measure a running cluster
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
-#   make trials    inject faults into real processes (`make reliability` updates the page with the results)
+#   make trials    inject faults into real processes
 #   make lock      update the lock files after a change of pyproject.toml (ARGS=--upgrade: and all that it leaves open)
 #   make sbom      list all packages that a node needs in build/sbom.json (CycloneDX)
 #   make clean     remove what was built; data stays
@@ -37,7 +37,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign check static format wheel bench sim sim-quick trials fuzz reliability lock sbom clean
+.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign check static format wheel bench sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -130,7 +130,7 @@ sim: compile
 sim-quick: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 30 --report build/sim-quick.json $(ARGS)
 
-# Faults on five real processes, a few minutes; some need root, and say so. The figures go to docs/reliability.
+# Faults on five real processes, a few minutes; some need root, and say so. Reports go to build/.
 trials: compile
 	for trial in kill pause restart network disk-full clock; do \
 	  $(BIN)/python -m quorate_testing.trials $$trial --json build/trial-$$trial.json $(ARGS) || exit 1; done
@@ -138,9 +138,6 @@ trials: compile
 # Every port, one after the other: an hour or so. ARGS='--seed 7' repeats a run.
 fuzz: $(TOOLS)
 	QUORATE_PURE=1 $(BIN)/python -m quorate_testing.fuzz all --messages 1000000 $(ARGS)
-
-reliability: $(TOOLS)
-	$(BIN)/python -m quorate_testing.trials.reliability
 
 # One file for nodes (`runtime`), one with the compiler, one with the tools of developers, and one with those below. Each is
 # for all platforms and versions of Python that we support.

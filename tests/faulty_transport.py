@@ -1,7 +1,7 @@
 """Faults between a node and its transport, for tests: outgoing messages are lost or late, by peer and kind.
 
 A wrapper around any transport instead of a hook inside one: without it the hot path is not even a branch longer, and
-every adapter can be made faulty. The connections stay up, which makes these *gray* failures (hard cases 11, 33): nobody
+every adapter can be made faulty. The connections stay up, which makes these *gray* failures: nobody
 is disconnected, messages just do not arrive, or arrive late. For a clean cut, cut the connection.
 """
 

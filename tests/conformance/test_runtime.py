@@ -112,7 +112,7 @@ def test_equal_deadlines_run_in_the_order_they_were_made(turns: Turns, monkeypat
 
 
 def test_no_timer_runs_before_its_deadline(turns: Turns) -> None:
-    """Not even one that is made late in a long turn, when the loop's own clock is behind (hard case 30)."""
+    """Not even one that is made late in a long turn, when the loop's own clock is behind."""
     early: list[float] = []
 
     def begin() -> None:

@@ -326,7 +326,7 @@ def test_nothing_is_delivered_after_the_sender_was_removed(network: Network) -> 
 
 
 def test_a_member_that_the_other_does_not_know_is_not_connected(network: Network) -> None:
-    """Hard case 16: membership is decided by the ring of each side, not by who dials."""
+    """Membership is decided by the ring of each side, not by who dials."""
     first, third = network.start(1, knows=[1, 3]), network.start(3)
     second = network.start(2)
     network.run_until(lambda: first.connected(3) and second.connected(3) and third.connected(2))

@@ -1,4 +1,4 @@
-"""A cluster ends, and another one is started on the same ports, while clients of the first live on (hard case 20)."""
+"""A cluster ends, and another one is started on the same ports, while clients of the first live on."""
 
 from __future__ import annotations
 

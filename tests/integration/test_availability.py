@@ -97,7 +97,7 @@ def test_a_paused_node(five: Cluster) -> None:
 
 @pytest.mark.slow
 def test_a_crawling_node(five: Cluster) -> None:
-    """It runs a few milliseconds of every hundred (hard case 33): it answers everything, far too late."""
+    """It runs a few milliseconds of every hundred: it answers everything, far too late."""
 
     def trouble(users: Users) -> None:
         for _ in range(CRAWL_TURNS):
@@ -112,7 +112,7 @@ def test_a_crawling_node(five: Cluster) -> None:
 
 @pytest.mark.slow
 def test_a_flood(five: Cluster) -> None:
-    """Hard case 32: far more than there is room for, on a schedule that waits for nobody; then users as before.
+    """Far more than there is room for, on a schedule that waits for nobody; then users as before.
 
     What was not answered in time may or may not have been done, but it must not stay done in one place only.
     """
@@ -136,7 +136,7 @@ def test_a_flood(five: Cluster) -> None:
 
 
 def test_hints_survive_their_holders(five: Cluster) -> None:
-    """Hard case 9: the home is dead, then every holder of its hints restarts, then the home is back; nobody reads."""
+    """The home is dead, then every holder of its hints restarts, then the home is back; nobody reads."""
 
     def trouble(users: Users) -> None:
         five.node(5).kill()

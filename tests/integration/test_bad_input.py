@@ -53,7 +53,7 @@ def test_a_data_directory_of_another_node_or_cluster(
 
 
 def test_a_store_that_was_moved_into_another_nodes_directory(make_cluster: MakeCluster) -> None:
-    """Hard case 20, by hand: the identity is one node's and the store another's."""
+    """The identity is one node's and the store another's."""
     one, two = make_cluster(nodes=1), make_cluster(nodes=1)
     paths = [each.plan.data_path(each.members[0]) for each in (one, two)]
     for each in (one, two):

@@ -39,7 +39,7 @@ def declared(cluster: Cluster, bucket: str) -> dict[str, Any]:
 def test_a_cluster_that_grew_from_one_node_survives_the_loss_of_any(
     make_cluster: MakeCluster, newcomers: Callable[[Cluster, int], Newcomer]
 ) -> None:
-    """Hard case 58, with the first node lost, which had everything."""
+    """The first node, which had all the data, is lost."""
     cluster = make_cluster(1)
     assert declared(cluster, "carts")["n"] == 1
     assert cluster.cli("put", "carts", "before", "milk").returncode == 0
@@ -67,7 +67,6 @@ def test_a_cluster_that_grew_from_one_node_survives_the_loss_of_any(
 def test_no_read_misses_a_write_while_a_bucket_changes_under_load(
     make_cluster: MakeCluster, before: str, after: str
 ) -> None:
-    """Hard cases 56 and 57."""
     cluster = make_cluster(3)
     assert cluster.cli("bucket", "set", "bench", before, "w=3" if before == "r=1" else "ttl=0").returncode == 0
     command = [*QUORATE, "bench", "run", *LOAD, "--node", cluster.address(2)]

@@ -1,4 +1,4 @@
-"""`quorate detach`: copies of a running cluster's directories become a cluster of their own (hard case 54)."""
+"""`quorate detach`: copies of a running cluster's directories become a cluster of their own."""
 
 from __future__ import annotations
 

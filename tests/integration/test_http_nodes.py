@@ -15,7 +15,7 @@ import redis
 
 from quorate.core.keyspace import canonical_name
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
-from tests.regressions.test_34_file_descriptors_run_out import FILES_MAX, VALUE, crowd, many_files_here
+from tests.regressions.test_file_descriptors_run_out import FILES_MAX, VALUE, crowd, many_files_here
 from tests.settled import eventually
 
 __all__ = ["many_files_here"]

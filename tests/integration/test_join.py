@@ -139,7 +139,7 @@ def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[
 
 @pytest.mark.slow
 def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_cluster: MakeCluster) -> None:
-    """Hard cases 16 and 59. n1, that is: all the others should have dialled it, and nobody does any more."""
+    """N1, that is: all the others should have dialled it, and nobody does any more."""
     cluster = make_cluster(4, "rocksdb")
     # A node serves once it has asked all others whether anything was decided; from then on it votes as well.
     for number in range(1, 5):
@@ -155,7 +155,7 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
 
 
 def test_a_member_that_is_started_elsewhere_is_found_there(make_cluster: MakeCluster) -> None:
-    """Hard case 21. It has the lowest number, so the others would have to dial it, and do not know where."""
+    """It has the lowest number, so the others would have to dial it, and do not know where."""
     cluster = make_cluster(3, "rocksdb")
     assert cluster.node(1).terminate() == 0
     port = base_port(cluster.plan.cluster)

@@ -86,7 +86,7 @@ def test_an_unproven_connection_replaces_nothing(run: Callable[[Any], None]) -> 
 
 
 def test_a_member_removed_during_its_handshake_does_not_get_in(run: Callable[[Any], None]) -> None:
-    """Hard case 16, in its narrowest moment: the hello was judged by an older ring than the proof."""
+    """The hello was judged by an older ring than the proof."""
 
     async def main() -> None:
         both = members()
@@ -154,7 +154,7 @@ def _host_and_port(member: Member) -> tuple[str, int]:
 
 
 def test_a_member_moves_to_another_address(run: Callable[[Any], None]) -> None:
-    """Hard case 21: identity is not tied to an address."""
+    """Identity is not tied to an address."""
 
     async def main() -> None:
         both, elsewhere = members(), members(1)[0]

@@ -213,7 +213,7 @@ def test_a_newcomer_whose_number_turns_out_to_be_nobodys_is_disconnected(run: Ca
 
 
 def test_who_lingers_keeps_its_connection_for_as_long_as_it_does(run: Callable[[Any], None]) -> None:
-    """Hard case 14: a member that has left may have hints to hand over."""
+    """A member that has left may have hints to hand over."""
 
     async def main() -> None:
         both = members()
@@ -236,7 +236,7 @@ def test_who_lingers_keeps_its_connection_for_as_long_as_it_does(run: Callable[[
 
 
 def test_a_removed_node_is_told_once_though_it_tries_on(run: Callable[[Any], None]) -> None:
-    """Hard case 16: it comes back with the ring of its former incarnation."""
+    """It comes back with the ring of its former incarnation."""
 
     async def main() -> None:
         three = members(3)
@@ -323,7 +323,7 @@ def moved(member: Member, elsewhere: Member) -> Member:
 
 
 def test_a_node_that_is_not_where_the_ring_says_dials_all(run: Callable[[Any], None]) -> None:
-    """Hard case 21. Its time is moved by hand, so it would never dial the higher number reluctantly."""
+    """Its time is moved by hand, so it would never dial the higher number reluctantly."""
 
     async def main() -> None:
         both, elsewhere = members(), members(1)[0]

@@ -41,7 +41,7 @@ def other_cluster(identity: Identity) -> Identity:
 def test_a_refused_peer_is_told_why_and_both_log_it_once(
     run: Callable[[Any], None], changes: dict[str, Any], reason: str
 ) -> None:
-    """Hard cases 16 and 20. Time is moved by hand, so that many attempts pass quickly."""
+    """Time is moved by hand, so that many attempts pass quickly."""
 
     async def main() -> None:
         both, time_of_dialer = members(), ManualTime()
@@ -117,7 +117,7 @@ def test_a_silent_stranger_is_cut_off_in_time(run: Callable[[Any], None]) -> Non
 
 @pytest.mark.sources
 def test_strangers_are_bounded(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hard case 34: connections that say nothing are bounded. The oldest of them make room for newer ones."""
+    """Connections that say nothing are bounded. The oldest of them make room for newer ones."""
 
     async def main() -> None:
         peer = Peer(1, members())

@@ -25,7 +25,6 @@ def second(known: list[Member], incarnation: int) -> Peer:
 
 
 def test_a_copy_beside_its_original_is_refused_and_told_what_to_do(run: Callable[[Any], None]) -> None:
-    """Hard case 55."""
 
     async def main() -> None:
         known = members()

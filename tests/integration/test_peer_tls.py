@@ -89,7 +89,7 @@ def test_an_older_version_is_refused(run: Callable[[Any], None]) -> None:
 def test_those_who_say_nothing_make_room_for_those_who_come_later(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hard case 34, before anything is encrypted."""
+    """The limit applies before anything is encrypted."""
     monkeypatch.setattr("quorate.adapters.transport.listener.TLS_HANDSHAKES_MAX", 3)
 
     async def main() -> None:

@@ -1,5 +1,5 @@
 """kill -9 while members change, on real processes: whoever dies, the plan comes to its end, or is taken back, and every
-acknowledged write is there (hard cases 13, 19)."""
+acknowledged write is there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Buckets whose n, r and w change lose nothing and hide nothing (hard cases 56 and 57): every order of events in small
+"""Buckets whose n, r and w change lose nothing and hide nothing: every order of events in small
 models, many in larger ones, and one confirmation less as the planted fault."""
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ CHANGED: list[tuple[list[tuple[int, ...]], list[Quorum], tuple[int, ...]]] = [
 def test_every_order_of_events_while_n_r_and_w_change(
     sets: list[tuple[int, ...]], quorums: list[Quorum], aborted: tuple[int, ...]
 ) -> None:
-    """Hard cases 56 and 57: no read by any version misses a write by any other."""
+    """No read by any version misses a write by any other."""
     rings = chain(*sets, aborted=aborted)
     model = Model(rings, quorums)
     for version in range(len(rings)):

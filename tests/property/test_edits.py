@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from quorate.core.cells import SET
 from quorate.core.edits import edited, edits_between
 from quorate.core.errors import PeerError
-from quorate.core.partial_writes import EDITS_MAX
+from quorate.core.messages import EDITS_MAX
 from quorate.core.record import encode_record
 from quorate.core.record_types import Cell, Record
 

@@ -1,4 +1,4 @@
-"""The peer port against bytes that no Quorate node would send (hard case 35).
+"""The peer port against bytes that no Quorate node would send.
 
 Whatever comes, a connection answers with a refusal or is closed; nothing is raised into the loop, nothing is delivered
 to the handler that was not sent by a known peer, and no memory is taken for what is merely declared.

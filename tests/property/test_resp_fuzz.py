@@ -1,4 +1,4 @@
-"""The client port against whatever bytes there are (hard case 35)."""
+"""The client port against whatever bytes there are."""
 
 from __future__ import annotations
 

@@ -300,7 +300,7 @@ def versions(rng: Random, plans: int, quorums: list[Quorum]) -> list[StagedRing]
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 10**9))
 def test_placements_of_every_stage(seed: int) -> None:
-    """Hard cases 17 and 18: whatever the stage, nobody's list is empty or short, and replicas share no host."""
+    """Whatever the stage, nobody's list is empty or short, and replicas share no host."""
     rings = versions(Random(seed), 4, [DEFAULT, Quorum(2, 1, 2)])
     for ring in rings:
         placements = JointPlacements(ring)
@@ -368,7 +368,7 @@ def test_one_ring_has_one_side() -> None:
     assert placements.of(0, 3).sides == ((1, 2, 3),)
 
 
-# Any sequence of changes, over 1 to 50 members (hard case 17).
+# Any sequence of changes, over 1 to 50 members.
 
 
 def drawn_member(number: int, rng: Random, hosts: int, zones: int, heavy: int) -> Member:

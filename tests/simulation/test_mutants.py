@@ -22,15 +22,14 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Mutant, hunted, mutants, named, planted
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
-from quorate_testing.trials.reliability import HARD_CASES
-from tests.regressions import test_11_write_ends_on_one_replica as test_11
-from tests.regressions import test_12_reads_on_the_old_ring_miss_writes_on_the_new as test_12
-from tests.regressions import test_31_definite_failure_becomes_visible as test_31
-from tests.regressions import test_37_plain_puts_pile_up as test_37
-from tests.regressions import test_38_first_attempt_comes_to_light as test_38_first_attempt
-from tests.regressions import test_44_refilled_disk_missed_writes as test_44
-from tests.regressions import test_53_restored_voter_votes_again as test_53
-from tests.regressions import test_57_changed_conflicts_drop_values as test_57
+from tests.regressions import test_changed_conflicts_drop_values as changed_conflicts
+from tests.regressions import test_definite_failure_becomes_visible as definite_failure
+from tests.regressions import test_first_attempt_comes_to_light as first_attempt
+from tests.regressions import test_plain_puts_pile_up as plain_puts
+from tests.regressions import test_reads_on_the_old_ring_miss_writes_on_the_new as old_ring
+from tests.regressions import test_refilled_disk_missed_writes as refilled_disk
+from tests.regressions import test_restored_voter_votes_again as restored_voter
+from tests.regressions import test_write_ends_on_one_replica as one_replica
 from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst_of_a_put
 from tests.unit import test_missed_collections, test_node, test_registers, test_sloppy_quorum
 
@@ -81,39 +80,41 @@ def test_sending_before_the_commit_reuses_a_dot() -> None:
 
 STORIES: dict[str, Callable[[], None]] = {
     "the-second-round-never-makes-a-new-event": lambda: (
-        test_37.test_a_put_replaces_what_its_coordinator_has_not_heard_of("lww", 60_000)
+        plain_puts.test_a_put_replaces_what_its_coordinator_has_not_heard_of("lww", 60_000)
     ),
-    "no-attempt-ends-with-another": lambda: (
-        test_38_first_attempt.test_what_replaced_a_retried_write_has_replaced_all_attempts(b"two", 1)
+    "no-attempt-ends-with-another": lambda: first_attempt.test_what_replaced_a_retried_write_has_replaced_all_attempts(
+        b"two", 1
     ),
     "a-store-that-was-set-back-keeps-all": lambda: (
         test_missed_collections.test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(3)
     ),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,
     "a-fallback-counts-beside-its-home": test_sloppy_quorum.test_a_slow_home_and_its_fallback_count_as_one,
-    "a-new-disk-is-filled-from-whoever-is-there": lambda: test_44.test_it_is_not_called_absent_before_the_third_is_back(
-        "true"
+    "a-new-disk-is-filled-from-whoever-is-there": lambda: (
+        refilled_disk.test_it_is_not_called_absent_before_the_third_is_back("true")
     ),
     "an-empty-store-answers-as-if-it-were-filled": lambda: (
-        test_44.test_it_is_not_called_absent_before_the_third_is_back("true")
+        refilled_disk.test_it_is_not_called_absent_before_the_third_is_back("true")
     ),
-    "a-forward-that-comes-twice-is-done-twice": test_31.test_a_forward_that_arrives_twice_is_judged_once,
-    "a-voter-that-was-set-back-votes": lambda: test_53.test_no_decided_change_is_lost_or_decided_twice(
+    "a-forward-that-comes-twice-is-done-twice": definite_failure.test_a_forward_that_arrives_twice_is_judged_once,
+    "a-voter-that-was-set-back-votes": lambda: restored_voter.test_no_decided_change_is_lost_or_decided_twice(
         "of a running node"
     ),
-    "hints-go-by-what-the-bucket-was": lambda: test_57.test_a_hint_from_before_drops_no_sibling(False),
+    "hints-go-by-what-the-bucket-was": lambda: changed_conflicts.test_a_hint_from_before_drops_no_sibling(False),
     "the-ring-version-is-ignored": lambda: (
-        test_11.test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas("before", "read old", 0)
+        one_replica.test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas(
+            "before", "read old", 0
+        )
     ),
     "promises-on-registers-are-forgotten-at-a-restart": test_registers.test_a_promise_outlives_its_process,
     "a-repaired-copy-counts-as-a-vote": test_registers.test_a_copy_that_came_by_repair_after_a_promise_is_no_vote,
     "only-one-side-decides": test_registers.test_a_majority_of_each_side_is_needed,
     "rounds-outlive-their-ring": test_registers.test_a_round_ends_with_the_version_of_its_ring,
-    "stages-do-not-wait-for-confirmations": lambda: test_12.test_no_read_misses_a_write_of_another_version(
+    "stages-do-not-wait-for-confirmations": lambda: old_ring.test_no_read_misses_a_write_of_another_version(
         "read old", "after", (1, 5)
     ),
 }
-"""What no seed shows, and the hard case that does, told by hand."""
+"""Planted bugs that no seed shows, each with the test that does."""
 
 
 @pytest.mark.parametrize("name", sorted(STORIES))
@@ -129,7 +130,6 @@ def test_every_mutant_is_described() -> None:
     for mutant in found.values():
         assert mutant.bug.endswith(".") and mutant.checks and set(mutant.options.faults) <= set(KINDS), mutant.name
         assert not mutant.options.mutant, "which mutant it is says its name"
-        assert all(1 <= case <= HARD_CASES for case in mutant.hard_cases), mutant.name
     assert len(hunted()) >= 45 and hunted().keys() == {name for name, one in found.items() if not one.unseen_because}
 
 

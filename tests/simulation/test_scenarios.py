@@ -108,7 +108,7 @@ class Story:
 
 
 def test_an_acknowledgement_for_a_former_incarnation_is_not_taken_for_one_of_this_incarnation() -> None:
-    """Hard case 31. n1 dies while n2 syncs its write; n2's answer then reaches the next incarnation of n1, which has a
+    """N1 dies while n2 syncs its write; n2's answer then reaches the next incarnation of n1, which has a
     write under way to n2 itself. Request numbers that begin anew with each process would take the one for the other."""
     story = Story(nodes=3, durability="fsync")
     story.cut_off(3)
@@ -127,7 +127,7 @@ def test_an_acknowledgement_for_a_former_incarnation_is_not_taken_for_one_of_thi
 
 
 def test_a_forward_that_may_have_arrived_is_not_called_not_done() -> None:
-    """Hard case 31. One replica does the write and all that it sends is lost; the others refuse, as their disks have
+    """One replica does the write and all that it sends is lost; the others refuse, as their disks have
     not reserved epochs yet. A refusal by one says nothing about the other. (Forwards go round, so each comes first
     once.)"""
     for forwards_before in range(3):
@@ -156,7 +156,7 @@ def test_a_forward_that_may_have_arrived_is_not_called_not_done() -> None:
 
 
 def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
-    """Hard case 1 (riak_kv#679) with whole nodes."""
+    """The fault of riak_kv#679, with whole nodes."""
     story = Story(nodes=3, durability="os")
     for value in (b"1", b"2", b"3"):
         story.put(1, b"k", value)
@@ -231,7 +231,7 @@ def test_a_fallback_whose_sync_outlasts_the_put_keeps_whole_hints() -> None:
 
 
 def test_hints_go_home_after_a_restart_of_their_holder_without_traffic() -> None:
-    """Hard case 9 (riak_core#154, riak_kv#847)."""
+    """The fault of riak_core#154 and riak_kv#847."""
     story = Story(nodes=5, durability="os")
     key = story.key_without_replica(4)
     home, coordinator, _ = story.replicas(key)
@@ -349,7 +349,7 @@ def dots_reused_when_killed_in_the_midst_of_a_put() -> list[str]:
 
 
 def test_a_coordinator_killed_in_the_midst_of_a_put_reuses_no_dot() -> None:
-    """Hard case 1: what has left for others must be on the own disk (test_mutants turns this red)."""
+    """What has left for others must be on the own disk (test_mutants turns this red)."""
     assert dots_reused_when_killed_in_the_midst_of_a_put() == []
 
 

@@ -23,7 +23,7 @@ TOLERANCE = 0.075
 """Three standard deviations of an observed share at its worst, 0.5."""
 LATE = 0.05
 """By so much more a share may be told too low. The least delay that ages are counted from is let rise by a thousandth
-of the time (`core.wire.age`): some half a millisecond on links as slow and as idle as these (decision 0024)."""
+of the time (`core.wire.age`): some half a millisecond on links as slow and as idle as these."""
 AFTER_MS = (0.0, 1.0, 5.0, 20.0)
 
 

@@ -74,7 +74,7 @@ def test_a_password_is_kept_and_can_be_changed(tmp_path: Path) -> None:
 
 
 def test_no_cluster_is_made_over_nodes_that_lost_theirs(tmp_path: Path) -> None:
-    """Hard case 26: a missing file must not turn members into a new cluster."""
+    """A missing file must not turn members into a new cluster."""
     plan = plan_on_free_ports(tmp_path, nodes=1, partitions=16)
     directory = DataDirectory.open(tmp_path / "n1")
     configuration = NodeConfiguration(name="n1", cluster=str(plan.cluster_path))

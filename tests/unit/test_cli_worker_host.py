@@ -151,7 +151,7 @@ def test_workers_found_a_cluster_with_those_of_other_hosts(tmp_path: Path, made:
 
 
 def test_a_worker_whose_directory_is_lost_is_the_member_that_it_was(tmp_path: Path, made: list[WorkerHost]) -> None:
-    """Hard case 26: it neither makes a cluster of its own nor asks to be somebody new, whatever the command says."""
+    """It neither makes a cluster of its own nor asks to be somebody new, whatever the command says."""
     flags = {"name": "n4", "workers": 2, **listens()}
     host = host_in(tmp_path, made, **flags, new_cluster=True)
     for index in (1, 2):

@@ -1,7 +1,4 @@
-"""A data directory never changes its owner, and no failure of its disk makes it forget who it is.
-
-Hard cases 16, 20, 21, 25 and 26, as far as they concern the files that say whose data this is.
-"""
+"""A data directory never changes its owner, and no failure of its disk makes it forget who it is."""
 
 from __future__ import annotations
 
@@ -152,7 +149,7 @@ def test_an_unknown_name_lists_the_known_ones(tmp_path: Path) -> None:
 def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
     tmp_path: Path, file_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hard case 25: damage is never believed, and never taken for a new node."""
+    """Damage is never believed, and never taken for a new node."""
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)  # A thousand times, and no power is lost here.
     data = tmp_path / "n1"
     born(data, partitions=1, new_cluster=True)
@@ -279,7 +276,7 @@ def test_a_damaged_decided_ring_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_node_is_reached_where_it_was_told_last(tmp_path: Path) -> None:
-    """Hard case 21: an address is not an identity."""
+    """An address is not an identity."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
 
@@ -313,7 +310,7 @@ def test_a_member_whose_disk_was_lost_may_have_asked_to_join_first(tmp_path: Pat
 
 @pytest.mark.parametrize("file_name", ["retired.json", "candidate.json"])
 def test_a_damaged_note_is_never_taken_for_none(tmp_path: Path, file_name: str) -> None:
-    """Hard case 25: a node that has left must not come back because a byte has flipped."""
+    """A node that has left must not come back because a byte has flipped."""
     (tmp_path / file_name).write_bytes(b"{}")
     assert file_name in settle_error(tmp_path)
     documents.write_document(tmp_path / file_name, {"format": "x"})
@@ -358,7 +355,7 @@ def test_a_file_in_the_way_is_refused(tmp_path: Path) -> None:
 def test_a_full_disk_at_any_step_leaves_the_old_document(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """Hard case 26: ENOSPC at every metadata write, old state intact."""
+    """ENOSPC at every metadata write, old state intact."""
     path = tmp_path / "document.json"
     documents.write_document(path, {"generation": 1})
 

@@ -19,8 +19,7 @@ from quorate.core.membership.failure_detector import (
     FailureDetector,
 )
 from quorate.core.membership.silence import SILENT_MS
-from quorate.core.messages import Probe, Read
-from quorate.core.register_messages import RegisterAccept
+from quorate.core.messages import Probe, Read, RegisterAccept
 from quorate.core.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.options import NodeOptions
 from quorate.node.peers.requests import TICK_MS

@@ -1,4 +1,4 @@
-"""The envelope: any change of a stored record, anywhere, is noticed (hard case 25)."""
+"""The envelope: any change of a stored record, anywhere, is noticed."""
 
 from __future__ import annotations
 

@@ -227,7 +227,7 @@ def test_a_damaged_record_that_the_answering_side_comes_across_is_repaired_as_we
 
 
 def test_a_record_that_cannot_be_read_holds_up_no_other() -> None:
-    """Its checksum fits, its content is none (hard case 28)."""
+    """Its checksum fits, its content is none."""
     for node, peer in ((1, 2), (2, 1)):
         cluster = SmallCluster(size=2, partitions=2)
         put_raw(cluster, 2, b"k00003", b"\xc1 this is no record")

@@ -149,7 +149,7 @@ def test_a_partition_is_gone_through_in_turns() -> None:
 
 
 def test_what_a_peer_gets_is_in_the_senders_log_before_it_leaves() -> None:
-    """Also what was written in the very turn in which it is sent (hard case 1)."""
+    """Also what was written in the very turn in which it is sent."""
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"listed"))
     place = stored_key(cluster, b"k")

@@ -65,7 +65,7 @@ def test_one_answer_in_time_clears_and_a_slow_one_does_not() -> None:
 
 
 def test_a_peer_that_answers_everything_long_after_its_timeout_is_suspected() -> None:
-    """Hard case 33: a node that is slow does answer, only too late to be of use."""
+    """A node that is slow does answer, only too late to be of use."""
     detector = detector_with(2)
     for _ in range(1_000):
         detector.on_answer(2, 1.0)
@@ -144,7 +144,7 @@ def test_slow_is_told_by_comparison_and_load_on_all_makes_nobody_slow() -> None:
 
 
 def test_a_slow_peer_is_avoided_by_reads_and_used_again_when_it_recovers() -> None:
-    """Hard case 33 on whole nodes: 100 ms instead of 1 is no timeout, and still no place to read from."""
+    """With whole nodes: 100 ms instead of 1 is no timeout, and still no place to read from."""
     cluster = SmallCluster()
     cluster.delay_ms = {3: 50}
     for index in range(20):

@@ -46,7 +46,7 @@ def test_a_write_that_must_not_be_repeated_is_not(silent: SmallCluster, more: di
 
 
 def test_what_may_have_been_done_elsewhere_never_becomes_not_done() -> None:
-    """The fallback can be refused too, and its refusal says nothing of the node that fell silent (hard case 31)."""
+    """The fallback can be refused too, and its refusal says nothing of the node that fell silent."""
     cluster = SmallCluster(5)
     homes, (node, other) = cluster.preference_list(KEY)
     cluster.muted = set(homes)

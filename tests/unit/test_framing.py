@@ -79,7 +79,7 @@ def _frame_ends(bodies: list[bytes]) -> list[int]:
 
 @pytest.mark.parametrize("length", [0, 8, 101, 4096, 2**31, 2**32 - 1])
 def test_a_bad_length_is_refused_at_its_fourth_byte(length: int) -> None:
-    """Hard case 35: judged before anything that it announces has come."""
+    """Judged before anything that it announces has come."""
     reader = FrameReader(100)
     assert read_all(reader, length.to_bytes(4, "big")[:3]) == []
     with pytest.raises(PeerError, match=f"declares {length} bytes"):

@@ -1,4 +1,4 @@
-"""Gossip: what one node says reaches all in O(log n) rounds, and nobody who is not a member is heard (hard case 16)."""
+"""Gossip: what one node says reaches all in O(log n) rounds, and nobody who is not a member is heard."""
 
 from __future__ import annotations
 

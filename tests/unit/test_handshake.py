@@ -116,7 +116,7 @@ def test_the_acceptor_knows_its_peer_before_the_dialer_does() -> None:
 
 
 def test_another_cluster_is_refused_by_its_id() -> None:
-    """Hard case 20: separate clusters never merge, even if they share a secret."""
+    """Separate clusters never merge, even if they share a secret."""
     stranger = msgspec.structs.replace(make_identity(2), cluster_id="d2" * 16)
     who, error, told = refusal(dialer(identity=stranger), acceptor())
     assert who == "acceptor"
@@ -147,7 +147,7 @@ def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
     ],
 )
 def test_a_removed_node_is_refused_by_that_name_and_can_be_sure_of_it(claim: Identity) -> None:
-    """Hard case 16: it comes back from a snapshot, with the right secret; or another has its number, or it has another
+    """It comes back from a snapshot, with the right secret; or another has its number, or it has another
     number, or it asks to be joined under the id that it had."""
     expected = None if claim.number == CANDIDATE else 1
     who, error, told = refusal(dialer(expected, identity=claim), acceptor(members=REMAINING, departed=DEPARTED))
@@ -233,7 +233,7 @@ def test_a_newcomer_has_to_prove_the_secret() -> None:
 
 
 def test_a_member_under_another_id_is_refused() -> None:
-    """Hard case 16: member 2 was replaced; the old machine still believes to be member 2."""
+    """Member 2 was replaced; the old machine still believes to be member 2."""
     impostor = msgspec.structs.replace(make_identity(2), id="ab" * 16)
     who, error, _ = refusal(dialer(identity=impostor), acceptor())
     assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY

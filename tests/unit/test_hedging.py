@@ -131,7 +131,7 @@ def test_a_replica_that_does_not_answer_is_noticed_though_hedges_answer_for_it()
 
 
 def test_hedges_of_a_storm_stay_within_a_twentieth_and_all_extra_within_a_tenth() -> None:
-    """Hard case 33: speculative retries must not feed on themselves. Every message counts."""
+    """Speculative retries must not feed on themselves. Every message counts."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]

@@ -177,7 +177,7 @@ def test_what_is_held_is_merged_over_homes_and_the_actor_is_that_of_one_hint() -
     bench.keep(3, body=record(elsewhere))
     assert bench.store.held([3], KEY, 3)[1] == early, "another coordinator's write is merged in; the actor stays"
     bench.keep(3, body=record(late, 2))
-    assert bench.store.held([3], KEY, 3)[1] == 0, "this node has issued events that the hint did not know (hard case 1)"
+    assert bench.store.held([3], KEY, 3)[1] == 0, "this node has issued events that the hint did not know"
 
 
 def test_whether_anything_of_a_key_is_kept_is_known_in_the_same_turn() -> None:

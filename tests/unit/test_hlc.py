@@ -1,4 +1,4 @@
-"""The hybrid logical clock under any skew and any jump (hard case 29)."""
+"""The hybrid logical clock under any skew and any jump."""
 
 from __future__ import annotations
 

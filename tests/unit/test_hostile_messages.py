@@ -146,7 +146,7 @@ def test_a_record_at_the_end_of_all_numbers_can_still_be_replaced(conflicts: str
 
 
 def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
-    """An earlier release may have taken anything (hard case 28)."""
+    """An earlier release may have taken anything."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", w=3)
     cluster.world.run(10)

@@ -1,4 +1,4 @@
-"""What one HTTP client, or all of them, may take: heads, bodies, time, connections, memory (hard cases 34, 35)."""
+"""What one HTTP client, or all of them, may take: heads, bodies, time, connections, memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member that is somewhere else now: the ring says so, without stages and during plans as well (hard case 21)."""
+"""A member that is somewhere else now: the ring says so, without stages and during plans as well."""
 
 from __future__ import annotations
 

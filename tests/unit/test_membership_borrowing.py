@@ -1,5 +1,5 @@
 """A newcomer and one member are down: where no fallback is left, one side of a plan borrows from the other
-(`core.quorum.put_tally`; hard case 13 with three members instead of five).
+(`core.quorum.put_tally`).
 """
 
 from __future__ import annotations

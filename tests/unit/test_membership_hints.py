@@ -1,4 +1,4 @@
-"""Hints when members go: those for a member that left, and those that the leaver itself keeps (hard case 14)."""
+"""Hints when members go: those for a member that left, and those that the leaver itself keeps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A newcomer that dies while it is let in: writes go on (hard case 13), and so does the plan once it is back."""
+"""A newcomer that dies while it is let in: writes go on, and so does the plan once it is back."""
 
 from __future__ import annotations
 

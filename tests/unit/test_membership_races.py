@@ -1,4 +1,4 @@
-"""Changes at once, and proposers that die: one history, each change once or not at all (hard cases 11, 19)."""
+"""Changes at once, and proposers that die: one history, each change once or not at all."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
 
 @pytest.mark.parametrize("messages", STEPS)
 def test_the_proposer_of_a_stage_dies_after_each_of_its_messages(messages: int) -> None:
-    """Of every stage, whoever it was that proposed it: the others finish the plan (hard case 19)."""
+    """Of every stage, whoever it was that proposed it: the others finish the plan."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.begin(2, MembershipChange("leave", "n5"))
@@ -165,7 +165,7 @@ def test_a_change_that_another_proposer_brings_to_its_end_is_not_called_refused(
 ) -> None:
     """n1's votes do not come back to it; n2, which wants something else, finds the proposal voted for and has it
     decided. n1 then tried once more, upon the very ring that it had asked for, where the change made no sense any
-    more: it called refused what was done (hard case 31)."""
+    more: it called refused what was done."""
     cluster = MembershipCluster(3)
     tried = deaf_and_once_only(monkeypatch, cluster)
     answers: dict[int, Admin | Failure] = {}

@@ -23,7 +23,7 @@ LIMITED_BY_THE_FRAME = [
     "GetResult.siblings",
     "Collection.cells",
 ]
-"""A record that was once accepted must always be able to travel (hard case 36)."""
+"""A record that was once accepted must always be able to travel."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
 """By `core.ring.metadata.of_value`."""
 

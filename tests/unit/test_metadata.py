@@ -136,7 +136,7 @@ def test_readers_see_the_side_that_is_read() -> None:
 
 
 def test_who_votes_is_who_is_read_and_lives() -> None:
-    """Hard case 13: a joiner that dies holds up nobody's vote on aborting its plan."""
+    """A joiner that dies holds up nobody's vote on aborting its plan."""
     ring = ring_of(4)
     first = start(ring, plan_replace(ring, [2], [member(5)], QUORUMS))
     assert voters(ring) == voters(first) == (1, 2, 3, 4)

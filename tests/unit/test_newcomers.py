@@ -68,7 +68,7 @@ def test_its_ring_is_not_believed_while_the_members_can_tell() -> None:
 
 
 def test_its_ring_is_believed_by_a_node_that_finds_nobody_else() -> None:
-    """Hard case 48: all members that it knows may have left while it was away."""
+    """All members that it knows may have left while it was away."""
     cluster = Intruder()
     cluster.connect_intruder()
     cluster.kill(2)

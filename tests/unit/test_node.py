@@ -1,4 +1,4 @@
-"""Gets, puts and their three outcomes on a small cluster (SOSP 2007, §4.5; hard case 31)."""
+"""Gets, puts and their three outcomes on a small cluster (SOSP 2007, §4.5)."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ def test_a_node_that_holds_no_replica_forwards_once() -> None:
     for number in outsiders:
         result = cluster.put(number, key, b"v")
         assert isinstance(result, PutResult)
-        assert result.siblings == 1, "a forwarded put is coordinated once (hard case 5)"
+        assert result.siblings == 1, "a forwarded put is coordinated once"
         assert cluster.values(number, key) == [b"v"]
 
 
@@ -413,7 +413,7 @@ def test_too_much_in_flight_is_shed_at_once() -> None:
 
 
 def test_forty_blind_writers_meet_the_sibling_cap_with_a_clear_error() -> None:
-    """Hard case 6: siblings are capped towards clients."""
+    """Siblings are capped towards clients."""
     cluster = SmallCluster()
     results = [cluster.put(1, b"k", b"%d" % index, EMPTY_CONTEXT) for index in range(101)]
     assert all(isinstance(result, PutResult) for result in results[:100])

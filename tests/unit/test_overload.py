@@ -1,4 +1,4 @@
-"""Overload on whole nodes: what sheds, with what answer, and what must not be taken for overload (hard case 32)."""
+"""Overload on whole nodes: what sheds, with what answer, and what must not be taken for overload."""
 
 from __future__ import annotations
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from quorate.core.cells import HASH
 from quorate.core.changes import ASSIGN, Change
-from quorate.core.messages import Write
-from quorate.core.partial_writes import PartialWrite
+from quorate.core.messages import PartialWrite, Write
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.test_cells import add, assert_equal_copies, change, held
 

@@ -7,8 +7,7 @@ import pytest
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import CallerError
-from quorate.core.far_write import FarWrite
-from quorate.core.messages import HoldsAsk, LeafKeysReply, Message, Write
+from quorate.core.messages import FarWrite, HoldsAsk, LeafKeysReply, Message, Write
 from quorate.core.ring.plan import plan_join, plan_leave, plan_rename, plan_replace, start
 from quorate.core.ring.regions import owners_by_region
 from quorate.core.ring.transition import Stage

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.core.buckets import BucketProperties
-from quorate.core.far_write import FarWrite
-from quorate.core.messages import Status, WriteReply
+from quorate.core.messages import FarWrite, Status, WriteReply
 from quorate.core.ring.joint import JointPlacements
 from quorate.core.store import Failure, PutResult
 from quorate.node.options import NodeOptions

@@ -9,11 +9,10 @@ from quorate.core.causality.actor import make_actor
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, Change
-from quorate.core.messages import Message
+from quorate.core.messages import Message, RegisterAccept, RegisterAsk, RegisterReply
 from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling
 from quorate.core.record_types import NO_BALLOT
-from quorate.core.register_messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.core.register_values import RegisterValue
 from quorate.core.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.core.store import Failure, PutRequest, PutResult

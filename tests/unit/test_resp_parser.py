@@ -1,4 +1,4 @@
-"""The request parser: what it accepts, what it refuses, and what it never takes memory for (hard case 35)."""
+"""The request parser: what it accepts, what it refuses, and what it never takes memory for."""
 
 from __future__ import annotations
 

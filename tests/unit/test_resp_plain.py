@@ -205,7 +205,7 @@ def test_mget_beyond_what_a_reply_may_hold_is_refused(monkeypatch: pytest.Monkey
 
 
 def test_a_write_of_several_keys_that_fails_in_part_is_unknown() -> None:
-    """Neither 'done' nor 'not done' would be true (hard case 31)."""
+    """Neither 'done' nor 'not done' would be true."""
     session = Session()
     session.store.fail_next = [FAILURE]
     assert session.error("MSET", "a", 1).startswith("UNAVAILABLE")

@@ -22,7 +22,7 @@ def moved(number: int, **changes: str) -> Member:
     return msgspec.structs.replace(member(number), **{"peer_address": "elsewhere:7600", **changes})
 
 
-def test_hard_case_21_a_member_moves_in_one_version_and_nothing_else_changes() -> None:
+def test_a_member_moves_in_one_version_and_nothing_else_changes() -> None:
     ring = ring_of(3)
     after = move_member(ring, moved(2, name="new"))
     assert (after.version, after.owners, after.transition) == (2, ring.owners, None)

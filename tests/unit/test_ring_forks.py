@@ -1,4 +1,4 @@
-"""Forks of the ring: what is kept of both sides. How they come about: hard case 53."""
+"""Forks of the ring: what is kept of both sides."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plans and their stages on rings small enough to check by eye, and the hard cases that transitions exist for."""
+"""Plans and their stages on rings small enough to check by eye, and the races that the stages prevent."""
 
 from __future__ import annotations
 
@@ -323,7 +323,7 @@ def test_a_copy_is_filled_when_it_has_every_write_that_is_left(n: int) -> None:
                     assert filled or not complete or not compared, "and no later than that"
 
 
-# Hard cases, as schedules of the model.
+# Races, as schedules of the model.
 
 
 def play(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
@@ -340,7 +340,7 @@ DECIDE = ("decide", 0, 0)
 TO_READ_NEW = [DECIDE, *[("adopt", node, 1) for node in (1, 2, 3, 4)], ("compare", 4, 1), ("compare", 4, 2), DECIDE]
 
 
-def test_hard_case_11_a_write_that_is_late_ends_on_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
+def test_a_write_that_is_late_ends_on_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
     """scylladb#5252: a write sent by the old ring arrives during the switch, and counts where nobody reads."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *TO_READ_NEW)
@@ -351,7 +351,7 @@ def test_hard_case_11_a_write_that_is_late_ends_on_a_quorum_of_the_new_replicas_
         assert model.step(state, ("deliver", 1, node)) is None, "the late one is refused as stale"
 
 
-def test_hard_case_12_who_reads_by_the_old_ring_sees_what_was_written_by_the_new_or_gets_no_answer() -> None:
+def test_who_reads_by_the_old_ring_sees_what_was_written_by_the_new_or_gets_no_answer() -> None:
     """scylladb#6128."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((3,)), *TO_READ_NEW)
@@ -386,7 +386,7 @@ def joint_put_of_four(dead: tuple[int, ...]) -> int:
     return max(tally.on_acknowledged(node) for node in list(tally.awaited))
 
 
-def test_hard_case_13_the_joiner_dies_and_writes_go_on() -> None:
+def test_the_joiner_dies_and_writes_go_on() -> None:
     """scylladb#4488."""
     for strict in (True, False):
         assert joint_put(strict, dead=()) == SUCCEED
@@ -405,7 +405,7 @@ def test_hard_case_13_the_joiner_dies_and_writes_go_on() -> None:
     assert JointPlacements(abort(joint)).of(0, 3).sides == ((1, 2, 3),)
 
 
-def test_hard_case_17_no_two_replicas_on_one_host_at_any_stage() -> None:
+def test_no_two_replicas_on_one_host_at_any_stage() -> None:
     ring = staged(create_ring("c" * 32, [on_host(number, f"h{(number + 1) // 2}") for number in range(1, 7)], 32))
     plan = plan_replace(ring, [1], [on_host(7, "h1")], [DEFAULT])
     reading_old = start(ring, plan)
@@ -417,7 +417,7 @@ def test_hard_case_17_no_two_replicas_on_one_host_at_any_stage() -> None:
                 assert len({hosts[number] for number in side}) == 3
 
 
-def test_hard_case_18_lists_are_full_at_every_step_of_a_join_and_nobody_coordinates_unfilled() -> None:
+def test_lists_are_full_at_every_step_of_a_join_and_nobody_coordinates_unfilled() -> None:
     """riak_core#228: the preference list was empty just after a join."""
     ring = ring_of(3)
     reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT]))

@@ -157,7 +157,7 @@ def test_a_copy_has_no_secrets_of_the_cluster(engine: RocksDbEngine, tmp_path: P
 
 
 def test_what_was_replaced_can_be_purged_from_the_disk(tmp_path: Path) -> None:
-    """A detached copy must not keep the secrets of its original (hard case 54)."""
+    """A detached copy must not keep the secrets of its original."""
     secret = os.urandom(32).hex().encode()
     for value in (secret, b"another"):
         engine = RocksDbEngine(tmp_path / "store", lambda callback: callback())

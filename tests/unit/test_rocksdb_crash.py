@@ -119,7 +119,7 @@ def test_without_memory_to_write_to_an_unclean_stop_is_suspected(
 
 
 def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """A node that stops before it could act on the finding, even properly, learns it again (hard case 1)."""
+    """A node that stops before it could act on the finding, even properly, learns it again."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
     opened(tmp_path / "n1", loop).close()
@@ -134,7 +134,7 @@ def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: as
 
 @pytest.mark.parametrize("damage", ["flip", "cut", "flip-last"])
 def test_a_torn_log_gives_a_prefix_of_the_writes(tmp_path: Path, loop: asyncio.AbstractEventLoop, damage: str) -> None:
-    """Hard case 25: no wrong value, the node starts, and is told that writes are missing, however the log looks."""
+    """No wrong value, the node starts, and is told that writes are missing, however the log looks."""
     write_and_be_killed(tmp_path / "n1")
     log = newest_log(tmp_path / "n1")
     content = bytearray(log.read_bytes())
@@ -209,7 +209,7 @@ def put_back(path: Path, copy: Path) -> None:
 def test_a_copy_of_a_store_in_use_may_have_lost_writes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, how: str
 ) -> None:
-    """Hard case 51: its files are whole, and all that it knows of itself agrees."""
+    """Its files are whole, and all that it knows of itself agrees."""
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     sync(engine, loop)

@@ -56,7 +56,7 @@ def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError
 
 
 def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """Hard cases 26 and 27: ENOSPC by name, no later write or sync succeeds, and what was written before is there."""
+    """ENOSPC by name, no later write or sync succeeds, and what was written before is there."""
     path = small_disk / "n1"
     engine = opened(path, loop)
     written = 0
@@ -143,7 +143,7 @@ class FailingOnce:
 def test_a_failed_sync_is_final_and_remembered(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file that failed to sync once may claim success later; nobody is told so (hard case 27)."""
+    """A file that failed to sync once may claim success later; nobody is told so."""
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     disk = FailingOnce(engine._database)
@@ -192,7 +192,7 @@ def test_a_path_that_is_a_file_is_refused(tmp_path: Path, loop: asyncio.Abstract
 
 
 def test_a_damaged_block_is_never_returned(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """Hard case 25: whatever byte of the table file is flipped, no get and no scan shows a wrong value."""
+    """Whatever byte of the table file is flipped, no get and no scan shows a wrong value."""
     path = tmp_path / "n1"
     engine = opened(path, loop)
     expected = {b"%03d" % number: os.urandom(200) for number in range(100)}

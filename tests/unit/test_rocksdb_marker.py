@@ -24,7 +24,6 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
 
 
 def test_no_flipped_byte_and_no_truncation_is_believed(tmp_path: Path) -> None:
-    """Hard case 25."""
     write_marker(tmp_path, CLOSED)
     file = tmp_path / MARKER_NAME
     pristine = file.read_bytes()
@@ -44,7 +43,7 @@ def test_no_flipped_byte_and_no_truncation_is_believed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("call", ["write", "fsync"])
 def test_a_full_disk_leaves_the_old_marker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
-    """Hard case 26: ENOSPC at every step before the rename."""
+    """ENOSPC at every step before the rename."""
     write_marker(tmp_path, OPEN)
 
     def full(*_arguments: object) -> int:

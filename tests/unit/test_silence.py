@@ -1,6 +1,6 @@
 """Silence: who owes answers and says nothing is passed over within tens of milliseconds, and nothing worse happens.
 
-Hard case 33: until a stopped node was suspected, a share of all reads waited for it.
+Until a stopped node was suspected, a share of all reads waited for it.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def test_reads_avoid_a_peer_that_fell_silent_and_those_in_flight_ask_another() -
 
 
 def test_without_tokens_reads_in_flight_wait() -> None:
-    """Hard case 33: speculation is paid for, whatever the reason for it."""
+    """Speculation is paid for, whatever the reason for it."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)

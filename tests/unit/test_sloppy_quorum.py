@@ -71,7 +71,7 @@ def test_with_w_above_what_is_reachable_nothing_is_done() -> None:
 
 
 def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() -> None:
-    """Hard cases 1 to 3: what it wrote before it goes on with; what has gone home it does not."""
+    """What it wrote before it goes on with; what has gone home it does not."""
     cluster = SmallCluster(size=5)
     homes, fallbacks = cluster.preference_list(KEY)
     dots: list[tuple[int, int]] = []
@@ -285,7 +285,7 @@ def test_each_fallback_is_sent_a_put_once_also_if_a_home_is_lost_while_it_leaves
 
 
 def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() -> None:
-    """Hard case 32: rejected writes that are retried at once elsewhere spread the overload."""
+    """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
     homes, _ = cluster.preference_list(KEY)
     node = cluster.nodes[homes[0]]

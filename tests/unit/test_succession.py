@@ -46,7 +46,6 @@ def through(present: ClusterMetadata) -> ClusterMetadata:
 
 
 def test_a_cluster_that_grows_from_one_node_gets_its_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hard case 58."""
     present = cluster(1, BucketTable(1, buckets={b"lasting": BucketSettings(ttl=9), b"one": ONE}))
     seen = []
     for number in range(2, 6):

@@ -1,6 +1,6 @@
 """The import of a file, in batches: all rows of a batch are stored, and then its end is a position to resume from.
 
-A row replaces what its key holds. Of several rows with one key, the last one counts (hard case 37): a batch sends only
+A row replaces what its key holds. Of several rows with one key, the last one counts: a batch sends only
 that one, and the others only if the cluster refuses it. Siblings are put one after the other, each beside the others
 and with a later time, whichever node coordinates it and whatever its clock says. Each put has an operation id that is
 made of the import's name and its place in the file, so a row that is sent again (after an unknown outcome, or by a

@@ -173,7 +173,7 @@ def _members(nodes: int, workers: int, port: int) -> list[Member]:
 
 
 def _refuse_orphans(path: Path) -> None:
-    """Nodes without their cluster's file: a new cluster must not be made over them (hard case 26)."""
+    """Nodes without their cluster's file: a new cluster must not be made over them."""
     if path.is_dir():
         orphans = sorted(entry.name for entry in path.iterdir() if (entry / "identity.json").exists())
         if orphans:

@@ -379,7 +379,7 @@ class AsyncCalls:
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
 
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true (hard case 31).
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
         """
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session

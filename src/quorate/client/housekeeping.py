@@ -3,7 +3,7 @@
 The ring comes from whichever node answers first: known members before the seeds, those in doubt last, and so that in
 the long run every member is asked, for one that is cut off from the others knows of no newer ring. If all known members
 are gone, the seeds are asked again. A known member is asked for a newer ring only; a seed that is no member has to show
-its ring, so that a node of another cluster that now lives at a seed's address is found out (hard case 20). It is the
+its ring, so that a node of another cluster that now lives at a seed's address is found out. It is the
 gateway until a member answers (`routing`).
 """
 

@@ -1,7 +1,7 @@
 """The first words on a new connection: the password, and the question whose node this is.
 
 An address outlives the node behind it. A client whose cluster has ended goes on trying the same addresses, and another
-cluster may have been started there; it would take the client's writes and acknowledge them (hard case 20). So no
+cluster may have been started there; it would take the client's writes and acknowledge them. So no
 connection carries a command before its node has named the cluster that the client knows. A connection ends with the
 process behind it, so once for each connection is enough.
 

@@ -14,14 +14,14 @@ The asynchronous shell makes the first attempt without an `Operation`, and const
 
 The policy:
 - a call goes on until its deadline, in rounds: some nodes one after the other, then a pause, each longer than the one
-  before. So a node that restarts, or a cluster that is away for a second, costs time and no error (hard case 64). What
+  before. So a node that restarts, or a cluster that is away for a second, costs time and no error. What
   cannot pass, such as wrong arguments or a password that all nodes refuse, ends a call at once;
 - reads are retried on any node. Writes carry an operation id, and a retry has the same id: if both attempts were done,
   readers see one write. A write without one is retried only if it was certainly not done;
-- an overloaded node is taken at its word: nothing is retried before `retry_after_ms` (hard case 32);
+- an overloaded node is taken at its word: nothing is retried before `retry_after_ms`;
 - retries spend tokens, of which each call earns a tenth, and which a retry that succeeds gives back. Without a token a
-  call waits: a broken cluster is not asked ever more (hard case 33), and a healed one serves all who waited;
-- the outcome is true (hard case 31): once any attempt of a write may have been done, no later answer turns the
+  call waits: a broken cluster is not asked ever more, and a healed one serves all who waited;
+- the outcome is true: once any attempt of a write may have been done, no later answer turns the
   outcome back into "not done". Such an operation ends as done or as `OutcomeUnknown`, and so do those that repeat its
   command (`OutcomeUnknown.retry`).
 """

@@ -5,7 +5,7 @@ it (DeCandia et al., SOSP 2007, §6.4). Among the replicas the one with the lowe
 score = (observed latency + present silence) × (requests in flight + `_BALANCE`): latency finds the slow node, the count
 of requests in flight keeps a herd from running after a figure that is one round trip old.
 
-Three separate judgements, because three different things go wrong (hard case 33):
+Three separate judgements, because three different things go wrong:
 - a node that owes replies and says nothing is *silent*: latency is learned from replies, so that of a node that was
   stopped would stay good until the first attempt is given up, 125 ms and hundreds of requests later. The silence is
   part of the score for as long as it lasts, and gone with the first reply. All scores rise if all are silent, so a
@@ -31,7 +31,7 @@ gateway is needed, one address at a time is probed, however many members there a
 only, which the user would have to find after the first error.
 
 Invariants: departed members keep no entry; every walk is bounded by the number of members; there is no randomness.
-Another cluster's ring is never taken over (hard case 20), nor an older version. That a node belongs to the cluster is
+Another cluster's ring is never taken over, nor an older version. That a node belongs to the cluster is
 asked on every new connection (`introduction`).
 """
 

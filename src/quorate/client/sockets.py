@@ -1,7 +1,7 @@
 """Connections of the synchronous client: one request at a time on each, so nothing has to be kept apart by order.
 
-A call may be interrupted anywhere, by a signal handler that raises (hard case 63), and a process may be forked while
-other threads are anywhere (hard case 62). So there are no locks here, and nothing is counted up and down:
+A call may be interrupted anywhere, by a signal handler that raises, and a process may be forked while
+other threads are anywhere. So there are no locks here, and nothing is counted up and down:
 - a connection is either in the queue of idle ones or belongs to one call. It returns to the queue only after the whole
   reply has come, so a late reply is never taken for the next one's. If the call is interrupted, it is closed;
 - how many sockets there are is how many objects exist.
@@ -295,7 +295,7 @@ class SocketNode(Node):
         """A connected socket with TLS.
 
         A handshake that takes too long is completed by the next call. If each began its own, an overloaded node would
-        never complete one (hard case 32).
+        never complete one.
         """
         encrypted: SSLSocket
         while True:

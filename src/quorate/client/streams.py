@@ -8,7 +8,7 @@ Invariants:
   and the number in flight counts it;
 - every request gets exactly one answer: a reply, or an `AttemptFailure` that says whether it had left;
 - a connection that owes a reply for `CONNECTION_SILENCE_MS` past its time limit is closed;
-- so is one in whose midst a signal handler raised: which reply is whose could not be told any more (hard case 63).
+- so is one in whose midst a signal handler raised: which reply is whose could not be told any more.
 
 Rejected: `asyncio.wait_for` per request (a timer handle and several calls each), and streams with their buffers
 between transport and parser.

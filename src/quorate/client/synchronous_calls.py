@@ -1,7 +1,7 @@
 """Calls of the synchronous client: from a command to its reply, on the caller's own thread.
 
 What belongs to a process, such as sockets and threads, is a `Session`. A forked child notices at its first call that it
-has another process's session, and makes its own with the same ring (hard case 62). It takes no lock to do so, because a
+has another process's session, and makes its own with the same ring. It takes no lock to do so, because a
 thread that the child does not have may have held it: if two threads make a session at once, the later one stays.
 
 One daemon thread a session keeps house, so that a node in doubt is probed by nobody's call. It holds the session by a
@@ -223,7 +223,7 @@ class SyncCalls:
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
         """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
 
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true (hard case 31).
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
         """
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session

@@ -5,7 +5,7 @@ of a client carries none, so no two clients can disagree about a bucket; request
 that a replica needs (`durability`, `conflicts`).
 
 Stored is only what an operator has set. The rest follows: a bucket follows the cluster's defaults, and these follow the
-number of hosts, so that a cluster that grows from one node gets its copies without being asked (hard case 58).
+number of hosts, so that a cluster that grows from one node gets its copies without being asked.
 
 Invariant: `copies`, the n that nobody has set, only ever rises automatically. With a host less, the copies that are
 there are worth more than before, and dropping them is for the operator to say.

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.errors import PeerError
-from quorate.core.partial_writes import EDITS_MAX, Edit
+from quorate.core.messages import EDITS_MAX, Edit
 
 _PROBE_BYTES: Final = 48
 """Equal bytes that are taken for the same place: more than two neighbouring cells have in common."""

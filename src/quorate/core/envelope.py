@@ -8,7 +8,7 @@ Invariants:
 - The *digest* depends on key and body only, so equal records have equal digests on every replica; and a body that
   turns up under another key than its own is found out.
 - check = digest XOR mix(marker), where `mix` is a bijection with mix(0) = 0: no change of the marker alone, of the
-  check alone, and no change of the body that xxh3 sees, goes unnoticed (hard case 25). One hash of the body serves
+  check alone, and no change of the body that xxh3 sees, goes unnoticed. One hash of the body serves
   as checksum and as digest.
 
 Rejected: a checksum beside the digest (a second pass over each value, 8 more bytes); trusting the engine's block

@@ -1,6 +1,6 @@
 """Errors, as one small tree in which each class says who is to blame and what is known.
 
-Three outcomes exist for a request, and each class stands for exactly one of them (hard case 31):
+Three outcomes exist for a request, and each class stands for exactly one of them:
 done (no error), *not done* and will never be (`CallerError`, `ConditionNotMet`, `Unavailable`), *may be done*
 (`OutcomeUnknown`).
 Our own bugs are assertions, never these classes.

@@ -5,7 +5,7 @@ for each home: later writes are merged into it by `sync`, which keeps a long abs
 traffic. Its body is a whole record.
 
 Invariant: a hint is removed only after the home, or every other home replica of the key, acknowledged durably what the
-hint said when it was sent, and only if it still says that. It never expires: it may be the only copy (hard case 46).
+hint said when it was sent, and only if it still says that. It never expires: it may be the only copy.
 Rejected: a hint without a body that stands for the holder's own record of the key. It saves space where a replica
 keeps hints, and has to be told apart from a real one in every merge.
 """

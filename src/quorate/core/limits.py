@@ -1,7 +1,7 @@
 """Every bound in one place, cross-checked, so that no queue, buffer, retry or wait is unbounded.
 
 Units stand last in the names. Limits on keys and values guard the client path only, never repair or
-transfer: a record that was once accepted must always be able to travel (hard case 36).
+transfer: a record that was once accepted must always be able to travel.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ VALUE_BYTES_CEILING: Final = 16 * MIB
 """The most that a configuration may allow."""
 RECORD_BYTES_MAX: Final = 20 * MIB
 """Of all siblings of a key together. A client's put that makes a record grow beyond this is refused; merges never are,
-so nodes that were apart may make a larger one together (hard case 65)."""
+so nodes that were apart may make a larger one together."""
 CELL_NAME_BYTES_MAX: Final = 64 * KIB
 """Of a hash's field or a set's member."""
 CELLS_MAX: Final = 100_000
@@ -41,7 +41,7 @@ CONTEXT_TOKEN_BYTES_MAX: Final = 8 * KIB
 CONTEXT_ENTRIES_MAX: Final = 330
 """Actors in one context token: as many as fit when each takes the most that msgpack needs (18 bytes)."""
 SIBLINGS_MAX: Final = 100
-"""A client's put that would leave more siblings than this is refused; sync never is (hard case 6)."""
+"""A client's put that would leave more siblings than this is refused; sync never is."""
 ENDED_MAX: Final = 16
 """How many operations an event remembers to have put an end to: the latest."""
 REGISTER_OPERATIONS_MAX: Final = 64
@@ -268,7 +268,7 @@ EXCHANGE_KEYS_MAX: Final = 512
 EXCHANGE_RECORDS_MAX: Final = 32
 """Records that one answer carries: what a replica takes in at once keeps its clients waiting for a fraction of a ms."""
 EXCHANGE_BYTES_MAX: Final = MIB
-"""Of the records of one answer, and of the writes on the way; a record that is larger goes alone (hard case 36)."""
+"""Of the records of one answer, and of the writes on the way; a record that is larger goes alone."""
 EXCHANGE_RECORD_BYTES_MAX: Final = FRAME_BYTES_MAX - 4 * MIB
 """A record that is larger fits in no frame, and stays where it is."""
 EXCHANGE_SCANNED_RECORDS_MAX: Final = 4_096

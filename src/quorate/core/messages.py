@@ -6,9 +6,9 @@ A frame is one list of messages: everything sent to a peer within one turn of th
 reply repeats, the time that remains (`remaining_ms`), and the sender's ring version: a replica carries out a request
 only while it goes by the same ring (`core.ring.advance`).
 
-Tags 30 to 41 are the ring's own (`core.membership.ring_consensus`, `gossip`), and 53 to 61 belong to other modules; 10,
-11 and 27 to 29 are not used any more. A new message gets a new tag, and new fields only at its end, with defaults: wire
-versions N and N−1 understand each other.
+Tags 30 to 41 are the ring's own (`core.membership.ring_consensus`, `gossip`), and 56 is in `quorum.second_round`; 10,
+11, 27 to 29, 54 and 55 must not be reused. A new message gets a new tag, and new fields only at its end, with
+defaults: wire versions N and N−1 understand each other.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.core.far_write import FarWrite
 from quorate.core.limits import (
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -31,7 +30,6 @@ from quorate.core.limits import (
 )
 from quorate.core.membership.gossip import GossipMessage
 from quorate.core.membership.ring_consensus import RingMessage, RingValue
-from quorate.core.partial_writes import PartialWrite
 from quorate.core.quorum.second_round import Contested
 from quorate.core.ranges import (
     Body,
@@ -54,7 +52,7 @@ from quorate.core.ranges import (
     Text,
     WaitMs,
 )
-from quorate.core.register_messages import RegisterMessage
+from quorate.core.record_types import NO_BALLOT, Ballot
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 
 
@@ -75,7 +73,9 @@ class Status(IntEnum):
     """This replica is being filled anew (a read), or its tree is being rebuilt (an exchange): ask another, or later."""
     WANTS_WHOLE = 10
     """The replica holds another record than the edits in a `PartialWrite` are for: it needs a `Write`. (8 and 9 are in
-    `quorum.second_round`, 11 in `register_messages`.)"""
+    `quorum.second_round`.)"""
+    OUTBID = 11
+    """The replica has promised a greater ballot for this register."""
 
 
 SCAN_KEYS_MAX: Final = 10_000
@@ -92,6 +92,14 @@ Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_E
 
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
+FLAG_REGISTER: Final = 64
+"""Of a `Write`: the bucket has `conflicts=none`, so the record with the greater ballot wins."""
+
+Edit = tuple[Count, Count, Body]
+"""Start and end of a range in the old bytes, and the bytes that replace it."""
+EDITS_MAX: Final = 256
+Edits = Annotated[tuple[Edit, ...], Meta(max_length=EDITS_MAX)]
+"""In ascending order, without overlaps."""
 
 
 class _Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -125,6 +133,31 @@ class Write(_Request, frozen=True, tag=1):
     previous_digest: Annotated[int, Meta(ge=NO_PREVIOUS)] = NO_PREVIOUS
 
 
+class PartialWrite(_Request, frozen=True, tag=53):
+    """A `Write` of a large record, as edits to the record that the replica is expected to hold (`core.edits`).
+
+    A replica that holds another record answers with `Status.WANTS_WHOLE`.
+    """
+
+    key: StorageKey
+    edits: Edits
+    flags: Small
+    previous_digest: Hash
+    """Of the record before the edits."""
+    digest: Hash
+    """Of the record after the edits."""
+
+
+class FarWrite(_Request, frozen=True, tag=61):
+    """A `Write` from another region. The receiver merges `body`, passes it on to the other replicas in its region, and
+    answers with a `WriteReply` when a write quorum there has stored it."""
+
+    key: StorageKey
+    body: Body
+    flags: Small
+    """As in `Write`."""
+
+
 class WriteReply(_Reply, frozen=True, tag=2):
     """It is done, or why it is not."""
 
@@ -144,7 +177,7 @@ class ReadReply(_Reply, frozen=True, tag=4):
 
 
 class ForwardGet(_Request, frozen=True, tag=5):
-    """A client's get, handed to a replica that coordinates it. A forward is never forwarded again (hard case 5)."""
+    """A client's get, handed to a replica that coordinates it. A forward is never forwarded again."""
 
     request: GetRequest
 
@@ -455,6 +488,40 @@ class Published(_Message, frozen=True, tag=52):
     """The channel is one of SSUBSCRIBE."""
 
 
+class RegisterAsk(_Request, frozen=True, tag=57):
+    """Ask a replica to promise `ballot` and to send its record; with `NO_BALLOT`, only to send its record."""
+
+    key: StorageKey
+    ballot: Ballot
+    digest: Hash
+    """Of the sender's own record: a replica that has the same one does not send it back."""
+
+
+class RegisterAccept(_Request, frozen=True, tag=58):
+    """Ask a replica to accept `body`, a register with its ballot."""
+
+    key: StorageKey
+    body: Body
+
+
+class RegisterReply(_Reply, frozen=True, tag=59):
+    """The answer to a `RegisterAsk` or a `RegisterAccept`."""
+
+    promised: Ballot = NO_BALLOT
+    """The greatest ballot that the sender has promised or accepted, if that is why it refuses."""
+    digest: Hash = 0
+    body: Body = b""
+    """The record, unless the proposer has the same one."""
+    votes: bool = False
+    """Does the record count as a vote of this replica? Not if it has promised a greater ballot."""
+
+
+class Renewal(_Message, frozen=True, tag=60):
+    """Ask a member to give the ring a new version, so that the sender may vote again."""
+
+    ring_version: Count
+
+
 Message = (
     Write
     | PartialWrite
@@ -495,6 +562,9 @@ Message = (
     | HoldsAsk
     | HoldsReply
     | Published
-    | RegisterMessage
+    | RegisterAsk
+    | RegisterAccept
+    | RegisterReply
+    | Renewal
     | FarWrite
 )

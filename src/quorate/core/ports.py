@@ -23,7 +23,7 @@ from quorate.core.ring.transition import Departed
 
 
 class Clock(Protocol):
-    """The two clocks of a machine. Durations only ever come from the monotonic one (hard case 30)."""
+    """The two clocks of a machine. Durations only ever come from the monotonic one."""
 
     def wall_ms(self) -> int:
         """Milliseconds since the Unix epoch; may jump in either direction."""
@@ -148,7 +148,7 @@ class Transport(Protocol):
         """The members to stay connected with (this node itself is skipped); others are disconnected.
 
         `departed`: who was removed and is refused by that name. `lingering`: numbers of those among them that may be
-        connected all the same, for as long as this says so: they may have something to hand over (hard case 14).
+        connected all the same, for as long as this says so: they may have something to hand over.
         A member that this node does not know yet, with a number above all that it knows, is let in once it has proved
         that it holds the secret: it brings a newer ring.
         """

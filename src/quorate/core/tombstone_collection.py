@@ -25,16 +25,16 @@ deleted:
    confirms nothing.
 2. A replica that misses `Collect` still holds the record as it was: dead. It may give it back to the others in an
    exchange, a read repair or a merge into a key that was written again since. It is no value, it covers only events
-   that are dead, and it is collected by a later sweep (hard case 3: a new life of the key has new actors, because a
+   that are dead, and it is collected by a later sweep (a new life of the key has new actors, because a
    store without a record mints an epoch, so the returning clock does not cover them).
 3. A member whose machine loses power after it has confirmed. What it falls back to was synced with the answer.
 4. A store that is set back to an older state, from a snapshot or a copied disk, with or without the memory of its
    machine. It has forgotten that it took part. `core.tombstone_collection_stamps` is how it finds out, before it uses
    any peer or is used by one; `node.healing.missed_collections` is what it does then. A store that lost its disk holds
    nothing older. A founder that was set back to when it was alone proves a collection by itself. The stamp says by
-   which ring, so the others do not believe it (hard case 51), and give back what they hold.
+   which ring, so the others do not believe it, and give back what they hold.
 5. A damaged copy counts as none, is never returned, and cannot turn into an older one.
-6. A hint, wherever it is kept and for whomever (hard case 15). Its holder does not confirm until the hint is delivered.
+6. A hint, wherever it is kept and for whomever. Its holder does not confirm until the hint is delivered.
 7. A write, a read repair or a forwarded request under way. Their deadlines end within `REQUEST_TIMEOUT_MAX_MS`, and
    what arrives later is dropped by its age; a read repair may be decided at the end of its read's time, so two of
    them. `COLLECT_QUIET_MS` is longer than that, and within it no older version can start out, since no member has one
@@ -51,7 +51,7 @@ deleted:
     (`node.healing.sweep`). While a plan is under way nothing is collected.
 13. A node that has left the cluster and still hands over what it holds. Nothing is collected while it is connected;
     when it connects again, 4 applies to it. Nor is anything for `grace` after a node was removed without its doing, so
-    that it can come back within that time and bring old values that only it holds (hard case 59).
+    that it can come back within that time and bring old values that only it holds.
 14. A `Collect` that arrives late or twice. It fits only a record with the very digest that was proven.
 
 Clocks decide only how long something dead is kept. Each member refuses a horizon that its own clock does not allow,
@@ -60,11 +60,11 @@ with room for the trusted skew, so one clock that is ahead makes nobody forget e
 What this does to a record's latest time: collecting the latest sibling leaves a clock that covers an event later than
 any sibling. A put that follows would have to be stamped more than `grace` in the past to be earlier than that event.
 
-Rejected: collecting after `grace` without proof (a replica that was away longer brings the value back: hard case 22);
-reaping once W or a majority of the replicas have the tombstone (hard case 23); the proof of the replicas alone, with
-hints that expire (hints are the only copy when all replicas are down: hard case 46; and replica sets change: hard case
-48); one question without the second (a read repair decided before the proof and delayed on its way arrives at an empty
-place: found on paper, tested).
+Rejected: collecting after `grace` without proof (a replica that was away longer brings the value back);
+reaping once W or a majority of the replicas have the tombstone; the proof of the replicas alone, with
+hints that expire (hints are the only copy when all replicas are down, and replica sets change);
+one question without the second (a read repair decided before the proof and delayed on its way arrives at an empty
+place).
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ A stamp has two parts. The lower one, its *time*, is at least the horizon of its
 everything that was collected is older. It is also above that of every earlier stamp of the partition, like a Lamport
 clock, whatever wall clocks do. The upper one says by which ring "every member" was meant: it is the highest number that
 a member had been given by then. Members with a higher number joined later. Or they had joined, and those who collected
-did not know: a founder that is set back to when it was alone is every member by its own ring (hard case 51). In both
+did not know: a founder that is set back to when it was alone is every member by its own ring. In both
 cases the collection says nothing about what they hold, so they have not missed it, and take no notice. And since the
 ring counts first, a collection by an outdated ring never covers up an earlier one by a newer ring.
 

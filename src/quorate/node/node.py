@@ -19,7 +19,7 @@ from quorate.core.errors import CallerError, PeerError, StorageError
 from quorate.core.keyspace import check_bucket_name, check_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.partial_writes import PartialWrite
+from quorate.core.messages import PartialWrite
 from quorate.core.quorum.second_round import Contested
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
@@ -167,7 +167,7 @@ class Node:
         self.storage.hybrid_clock.skew_max_ms = clock_skew_max_ms
 
     def on_disk_failed(self, error: StorageError) -> None:
-        """Stop acknowledging, and say so (hard case 27). Only a restart ends this."""
+        """Stop acknowledging, and say so. Only a restart ends this."""
         self.storage.cache.clear()
         self.storage.commits.failed = True
         if self.fence.put_up(Cause.DISK_FAILED, str(error)):
@@ -213,11 +213,11 @@ class Node:
         self.ring_service.candidates.on_candidacy(message, answer)
 
     def on_removed(self, reason: str) -> None:
-        """A member says that this node was removed: it serves nobody any more (hard case 16)."""
+        """A member says that this node was removed: it serves nobody any more."""
         self._end(f"this node was removed from the cluster: {reason}")
 
     def on_displaced(self, reason: str) -> None:
-        """Another process lives with this node's identity: this one serves nobody any more (hard case 55)."""
+        """Another process lives with this node's identity: this one serves nobody any more."""
         self._end(reason)
 
     # --- Store ---
@@ -452,7 +452,7 @@ class Node:
                 return
         if isinstance(request, PutRequest) and not self._first_of(member, number):
             # A copy of a forward that was judged already. To do now what was refused then would make the refusal, which
-            # the client may have by now, a lie (hard case 31).
+            # the client may have by now, a lie.
             self.ports.count("forwards_repeated")
             return
         try:
@@ -481,7 +481,7 @@ class Node:
 
     def _check_disk(self) -> None:
         """Stop taking writes before the disk is full, and go on when there is room again; stop for good if the store's
-        directory is gone (hard case 61)."""
+        directory is gone."""
         if self._stopped:
             return
         minimum = self.ports.options.disk_free_fraction_min

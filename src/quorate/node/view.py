@@ -15,7 +15,7 @@ from typing import Any
 from quorate.core import messages
 from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.keyspace import ALL_BUCKETS, split_storage_key
-from quorate.core.register_messages import FLAG_REGISTER
+from quorate.core.messages import FLAG_REGISTER
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacement, JointPlacements, Scheme, changes_nothing
 from quorate.core.ring.metadata import ClusterMetadata, read_ring

@@ -8,10 +8,9 @@
     DIR/store/          the storage engine's files
 
 Invariants:
-- A node's identity is its UUID and lives with its data; names, ports and addresses may change (hard case 21).
+- A node's identity is its UUID and lives with its data; names, ports and addresses may change.
 - A directory never changes its owner, unless an operator makes a copy of it another cluster's (`detaching`); and data
-  without an identity is never adopted: a node that forgot who it is must not begin a new life on top of an old one
-  (hard cases 16, 20, 26).
+  without an identity is never adopted: a node that forgot who it is must not begin a new life on top of an old one.
 - Other users of the machine cannot read it (`private_files`).
 - The lock is the kernel's (`flock`), so it goes with the process however that ends. The process id in the file is
   only for the message.

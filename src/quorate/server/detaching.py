@@ -1,4 +1,4 @@
-"""Copies of all nodes of a cluster become a cluster of their own, for staging or a rehearsal (hard case 54).
+"""Copies of all nodes of a cluster become a cluster of their own, for staging or a rehearsal.
 
 A copy has the identity and the secret of its original, so the original's cluster refuses it. Here the data directory of
 a copy gets another cluster's id and secret, and its store a ring of that cluster. Both are derived from the original's,

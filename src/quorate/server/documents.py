@@ -1,8 +1,8 @@
 """Small JSON documents on disk that must never be half there: a node's identity, a cluster's founding file, a journal.
 
 Invariants:
-- A reader finds the old document or the new one, whole, whatever happens in between (hard case 26).
-- A document carries a checksum of itself, so damage is told apart from content (hard case 25).
+- A reader finds the old document or the new one, whole, whatever happens in between.
+- A document carries a checksum of itself, so damage is told apart from content.
 
 Rejected: keeping these facts in the storage engine. They say whose store it is and must be readable when the engine
 does not open. Rejected: a bare JSON file; an editor's slip or a flipped bit would be believed.

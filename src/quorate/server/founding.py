@@ -8,11 +8,11 @@
     it is empty, --new-cluster      the same
     it is empty, nothing given      nothing is started: it may be where a volume belongs that is not mounted
 
-Where a node is reached is not who it is (hard case 21). It may be started at other addresses than the ring has; then it
+Where a node is reached is not who it is. It may be started at other addresses than the ring has; then it
 tells the cluster (`Standing.own`), and its own copy of the cluster file remembers them for the next start.
 
 Rejected: letting the command line win over the directory. A node pointed at another's data would serve it under the
-wrong name and merge two clusters in silence (hard cases 16 and 20). Accepting `--new-cluster` at later starts as well:
+wrong name and merge two clusters in silence. Accepting `--new-cluster` at later starts as well:
 left in a service file, it would make an empty cluster as soon as a volume is missing.
 """
 

@@ -69,7 +69,7 @@ from quorate.server.supervision import Supervision
 from quorate.server.watched_node import WatchedNode
 
 FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
-"""Descriptors: all connections that the limits allow, and plenty for the store (hard case 34)."""
+"""Descriptors: all connections that the limits allow, and plenty for the store."""
 
 log = logging.getLogger("quorate.server")
 

@@ -2,7 +2,7 @@
 
 He asks any node for a plan and commits it there, sometimes two at once at two nodes; aborts some, at once or late;
 gives members another weight, moves them to other addresses, changes a bucket's properties in between; kills a member
-for good and says so; and starts one again that was removed, from its old disk (hard case 16). His nodes die on the way:
+for good and says so; and starts one again that was removed, from its old disk. His nodes die on the way:
 the one that he spoke to, newcomers, and whoever sends or gets a certain message of a plan.
 
 A candidate has no process here, only its `Candidacy`, which is handed to the node that is about to be asked. Its
@@ -433,7 +433,7 @@ class Changes:
         self._after(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
 
     def _on_departed(self, number: int) -> None:
-        """It has ended by itself: nothing may be left that it should have handed over (hard case 14)."""
+        """It has ended by itself: nothing may be left that it should have handed over."""
         disk = self._cluster.machines[number].disk
         hints = len(disk.keys[Space.HINTS])
         if hints and not disk.detached:  # What it has removed since is not on a volume that was gone.

@@ -1,4 +1,4 @@
-"""The check R for buckets whose n, r and w change: each read knows what was acknowledged before (hard cases 56 to 58).
+"""The check R for buckets whose n, r and w change: each read knows what was acknowledged before.
 
 Every request takes the r or w that the bucket says at that moment, and R+W>N at every moment, so a strict read meets
 every strict write, whatever has changed between them. Excused is what was lost legitimately or collected meanwhile, but

@@ -11,7 +11,7 @@ R  a strict read that must meet a strict write's replicas (R+W>N) and began afte
    Fallbacks void this (SOSP 2007, §4.6), so where either was sloppy nothing is asked.
 L  a listing of a strict bucket names every key that was put before and that nobody deleted, none that was surely
    deleted or expired before, and none that nobody wrote.
-F  what was reported as not done is on no disk and in no answer, ever (hard case 31), and no answer holds a value that
+F  what was reported as not done is on no disk and in no answer, ever, and no answer holds a value that
    nobody wrote to that key, or another than was written there under its dot.
 
 What was collected counts as standing for D (`Graves.with_collected`), and need not be known for R.
@@ -53,7 +53,7 @@ def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
     """The clocks that `write` was to replace: what its client had seen, or else what its coordinators had.
 
     A client that goes on from its own put has seen what that put had replaced, and the put itself. The context that it
-    was given may say more, and must not (hard case 39).
+    was given may say more, and must not.
     """
     own: VersionVector = {}
     dots = observer.dots_of(write)
@@ -153,8 +153,8 @@ def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Ob
 def check_nothing_written_again(writes: Sequence[WriteEntry], observer: Observer) -> list[Violation]:
     """Check Z for the writes of one key: a value has no more versions than clients have asked for, two for each time.
 
-    One more was made by somebody who had read the value, and is not undone by what has replaced it since (hard case
-    40). With an operation id a node may have asked twice as well, and a put may get a second version in its second
+    One more was made by somebody who had read the value, and is not undone by what has replaced it since.
+    With an operation id a node may have asked twice as well, and a put may get a second version in its second
     round. Events that have their numbers from one put are one version.
     """
     return [

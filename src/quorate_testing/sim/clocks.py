@@ -1,7 +1,7 @@
 """The two clocks of a simulated machine: wrong in the ways in which real ones are.
 
 The wall clock is off by a constant skew, gains or loses with the oscillator's drift, and jumps when a fault says so.
-The monotonic clock starts anywhere, follows the same oscillator, and never goes back (hard cases 29 and 30).
+The monotonic clock starts anywhere, follows the same oscillator, and never goes back.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ way that a day would have ended, and then every wall clock jumps by the same amo
 meanwhile, for just below or just above `grace`: one node, a rack, or all but one; killed, stopped, or running and cut
 off from the others. Clients go on between two jumps, and delete what those who are away still have.
 
-Nothing may be lost by that, and nothing may come back (hard cases 45, 46, 48). A story waits only until no process is
+Nothing may be lost by that, and nothing may come back. A story waits only until no process is
 paused, since a message in its memory would be a day old and not know it.
 """
 

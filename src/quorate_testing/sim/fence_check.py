@@ -1,4 +1,4 @@
-"""The check "fence": a node whose disk fails says so soon, and acknowledges nothing more (hard case 27).
+"""The check "fence": a node whose disk fails says so soon, and acknowledges nothing more.
 
 From the moment at which a write or a sync has failed in the life of a process, or at which its disk has hardly any
 room, the node has `FENCED_WITHIN_MS` to be fenced with a reason that names the disk. And as soon as a write or a sync

@@ -1,9 +1,9 @@
 """What was collected, and whether it might be: tombstones and expired values that left a disk for good (check G).
 
 A record may shrink only by siblings that have been dead for longer than `grace`. It may go as a whole only while all
-replicas of its key know what it knew, or have removed it for the same reason: that is the proof (SOSP 2007 has none;
-hard cases 22 and 23 are what others found without it). The other reason to remove a record is that the ring does not
-place it there any more; then all who keep it must know what it knew (check "stray", hard case 14). After a collection
+replicas of its key know what it knew, or have removed it for the same reason: that is the proof. The Dynamo paper has
+no such proof. The other reason to remove a record is that the ring does not
+place it there any more; then all who keep it must know what it knew (check "stray"). After a collection
 nothing that it had replaced may be on the disk of any replica again (check Z), whether by a late hint, a late message,
 repair, or a node that was away.
 

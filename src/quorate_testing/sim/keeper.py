@@ -1,7 +1,7 @@
 """A simulated client that changes lifetimes beside the writers: what keeps sessions alive, and lets them end.
 
-It takes no part in the values, so all that the checkers ask of the writers must hold as if it were not there (hard case
-40). Besides, what it was told is done must stand for as long as the value does (check "life").
+It takes no part in the values, so all that the checkers ask of the writers must hold as if it were not there.
+Besides, what it was told is done must stand for as long as the value does (check "life").
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The check N: "not found" is only said by those who can know (hard cases 43 and 44).
+"""The check N: "not found" is only said by those who can know.
 
 A read with R that finds no value asked R replicas of the key. If H of them held an acknowledged write when it was
 acknowledged, and R + H > N, one of those R knows it: the answer's clock covers it, or the answer is false. This holds

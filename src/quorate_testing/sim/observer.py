@@ -3,7 +3,7 @@
 A client learns from an acknowledgement only a context. To judge histories exactly, the checkers need the dots
 themselves. The observer reads them from the records as they are stored, as replicas or in hints, and checks on the way
 what must hold of every record at every moment: its invariants, and that one dot of one key stands for one event for
-ever, on all replicas, in all hints and over all incarnations of all disks (hard cases 1 and 2).
+ever, on all replicas, in all hints and over all incarnations of all disks.
 """
 
 from __future__ import annotations

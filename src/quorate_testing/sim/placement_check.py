@@ -2,7 +2,7 @@
 
 Two copies on one machine are one copy on the day on which it burns (SOSP 2007, §6.2). It is judged of every ring that
 the cluster comes to rest on; while a plan is under way, each of its sides is such a ring. And the copies that nobody
-has asked for must be as many as the hosts suggest (hard case 58).
+has asked for must be as many as the hosts suggest.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ What is judged while memberships change is judged by more than one ring, since a
 than the newest: a copy that was counted under any ring of late counts (`keepers`), but only copies on members that stay
 are relied on when a fault asks whether it may take a disk (`staying`).
 
-It checks on the way what nodes must never do: go by two rings of one version (hard case 11), or by an older one again.
+It checks on the way what nodes must never do: go by two rings of one version, or by an older one again.
 """
 
 from __future__ import annotations

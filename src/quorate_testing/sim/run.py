@@ -2,7 +2,7 @@
 
 The phases on virtual time: nodes start and connect; clients and faults run; the faults stop and everything is started
 again; in half of the seeds clients go on for a while, in the others they stop with the faults, so that nothing but
-handoff and repair brings replicas together; all hints go home by themselves (hard case 9); replicas become equal by
+handoff and repair brings replicas together; all hints go home by themselves; replicas become equal by
 themselves, without any read; every key is read from all its replicas (r=n, which repairs those behind) until the
 replicas agree or the rounds are used up; then the checkers judge.
 """
@@ -349,8 +349,8 @@ class Simulation:
             self.judge.check_trees(machine, "before its process ended")
 
     def _on_hint_removed(self, member: int, home: int, stored_key: bytes, clock: VersionVector) -> None:
-        """A hint may go when its home durably holds what it said, and not before (hard case 15), or when all others do
-        who keep the key (hard cases 14, 46)."""
+        """A hint may go when its home durably holds what it said, and not before, or when all others do
+        who keep the key."""
         targets = self.cluster.rings.targets(home, stored_key)
         if self.cluster.machines[member].gone:
             # Whoever has left does not wait for homes that are away: those that can be reached take what it keeps.

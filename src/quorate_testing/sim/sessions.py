@@ -19,7 +19,7 @@ S-MW and S-WFR say that the causal order of dotted version vectors is closed: a 
 That is asked of every answer (reads, acknowledgements) and of every final record, without any excuse: records are
 written, lost, sent and merged as wholes, so no fault and no quorum can tear a dot from its past. A clock that covers
 the fifth event of an actor covers the four before it, so their pasts are demanded too; an actor that issued a dot
-twice, or claimed events that it had forgotten, shows up here (hard cases 1, 2).
+twice, or claimed events that it had forgotten, shows up here.
 
 Excuses of S-RYW and S-MR, as in `checkers.check_quorum_reads`: a copy may have been lost legitimately since (after a
 loss only what began later counts, and a read during which one happened says nothing), and what was collected need not

@@ -1,4 +1,4 @@
-"""Check O: of two writes one after the other, each acknowledged, the second stays (hard cases 37, 38).
+"""Check O: of two writes one after the other, each acknowledged, the second stays.
 
 The first may not stand beside the second, nor over it, neither in the end nor in a later answer. That is asked where
 the second is to replace everything (it had no context, or its bucket keeps the last write only), where the replicas of

@@ -1,7 +1,7 @@
 """Changes of a bucket: an operator who sets n, r, w and conflicts while clients use it and everything else goes wrong.
 
 He asks any node, and does not wait for the answer. What he chooses lets reads meet writes (R+W>N), so that no read may
-miss what was acknowledged before, with whatever n, r and w (hard cases 56 and 57). If there is a bucket without
+miss what was acknowledged before, with whatever n, r and w. If there is a bucket without
 conflicts, he changes its n as well. Some of his orders are refused because a plan is under way.
 """
 

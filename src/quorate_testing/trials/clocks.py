@@ -1,4 +1,4 @@
-"""A wall clock that can be set wrong while its node runs (hard cases 29 and 30).
+"""A wall clock that can be set wrong while its node runs.
 
 The offset stands in a small file, which the node reads when it starts and again at each SIGUSR1; then it says on stdout
 what it has read, so that whoever changed the clock waits for that and not for a while. The monotonic clock is the

@@ -247,7 +247,7 @@ async def _carry_on(scene: Scene) -> None:
 
 
 async def _start_on_full_disk(scene: Scene, victim: RealNode) -> None:
-    """It may refuse to start, or start fenced; either way nothing that it has is harmed (hard case 26)."""
+    """It may refuse to start, or start fenced; either way nothing that it has is harmed."""
     await victim.start()
     try:
         await victim.wait_ready()

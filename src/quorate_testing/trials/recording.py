@@ -9,7 +9,7 @@ Invariants:
 - a side file holds every change of DATA and HINTS that the engine may hold, in the order in which they were made;
 - between two incarnations of a node it is settled whether the one batch that may have been under way was stored: an
   engine is asked for it before it takes anything new, and the verdict opens the next incarnation's file. A batch that
-  had its mark and is not there is lost, which is for the judge to say (hard case 25);
+  had its mark and is not there is lost, which is for the judge to say;
 - times are CLOCK_MONOTONIC, which all processes of a machine share, and are taken before the batch is stored. So
   whatever a node received from another has a later time there than here.
 

@@ -4,7 +4,7 @@ The simulator's `Observer` is told of every change and so learns the dots of all
 and dots. Three more things are judged here, since here one knows what every disk held at that moment:
 
 W      when a client was told "done", W nodes held the write, as replicas or (unless it was strict) in hints;
-hint   a hint goes only when its home holds what it said (hard case 15);
+hint   a hint goes only when its home holds what it said;
 store  what an incarnation left behind is what the next one found: a change that the engine took is there after a kill.
 
 A change that was under way when its node was killed counts if it was found afterwards, and else never happened: it was

@@ -1,7 +1,7 @@
 """Clients of a real cluster, and the history of what they did and were told.
 
-They use the client library's own calls, with its retries, and believe its outcomes: done, not done, or unknown (hard
-case 31). About half of the requests go where the library routes them, the others to any node, which forwards them.
+They use the client library's own calls, with its retries, and believe its outcomes: done, not done, or unknown.
+About half of the requests go where the library routes them, the others to any node, which forwards them.
 Puts and deletes take the context of the last read or put, an old one, the empty one, or none, which replaces
 everything. Every value is unique, so that a value names its write.
 
@@ -288,7 +288,7 @@ class Client:
             entry.attempts_unknown = 1
             workload.count(f"{kind} unknown")
         except CallerError as error:
-            # The one mistake that these clients make: too many siblings without a context (hard case 6).
+            # The one mistake that these clients make: too many siblings without a context.
             assert "sibling" in str(error), error
             workload.count(f"{kind} refused")
         except Unavailable:

@@ -2,7 +2,7 @@
 
 The loop's own timers would not do for the port: asyncio runs timers of equal deadline in no fixed order, and libuv
 rounds to milliseconds against a clock that stands still within a turn, so a timer that is set late in a long turn fires
-early (hard case 30). So `LoopScheduler` keeps a heap of (deadline, order of creation) and wakes up by one loop timer.
+early. So `LoopScheduler` keeps a heap of (deadline, order of creation) and wakes up by one loop timer.
 
 Invariants:
 - no callback runs before its deadline by the monotonic clock; equal deadlines run in the order they were made;

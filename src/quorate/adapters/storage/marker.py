@@ -11,7 +11,7 @@ incarnation. With what the machine's memory says of that incarnation (`high_wate
 
 Invariants:
 - the file on the disk is always one complete marker, the old or the new (`files`);
-- a damaged file is never believed: the first line is the marker, the second its checksum (hard case 25);
+- a damaged file is never believed: the first line is the marker, the second its checksum;
 - what a start finds is carried from incarnation to incarnation until it was acted upon, so that a node that dies
   between learning it and acting on it is told again.
 """

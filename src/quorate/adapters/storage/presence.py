@@ -1,7 +1,7 @@
 """Is the directory of an open store still there? An open file outlives its name, so RocksDB does not notice.
 
 A volume is unmounted, a directory is deleted or another one is mounted over it: the process goes on writing to files
-that nobody will find again, and acknowledges what it writes (hard case 61). So the directory is compared, by device and
+that nobody will find again, and acknowledges what it writes. So the directory is compared, by device and
 inode, with what it was when the store was opened. A file system that has become read-only is reported before the next
 write fails.
 

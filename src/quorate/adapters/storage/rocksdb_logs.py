@@ -4,7 +4,7 @@ A log is a sequence of blocks of 32 KiB, each a sequence of records: checksum (4
 rest of less than a header is padding. The checksum covers type and body. Some types say that the file is being used
 for the second time, and are followed by the number of the log. RocksDB's reader, if it meets one of them after a
 record of another type, neither takes the record nor passes over it, but looks at it again, for ever: one flipped bit
-and the node never starts, without a word (hard case 25). It looks at the type before it looks at the checksum.
+and the node never starts, without a word. It looks at the type before it looks at the checksum.
 
 `disarm` overwrites such a type with that of an ordinary whole record. Then the checksum decides, as for any other
 damage: if it was the type alone, the record is whole again, and if not, it is damaged.

@@ -4,7 +4,7 @@
 |-----------------------------|----------------------------------------------------------------------------|
 | block cache                 | one for all spaces; index and filter blocks live in it                     |
 | memtables                   | one budget over all spaces, in small ones, flushed several at once         |
-| open files                  | `OPEN_FILES_MAX`, so that connections cannot starve storage (hard case 34) |
+| open files                  | `OPEN_FILES_MAX`, so that connections cannot starve storage |
 | background threads          | two: one flush and one compaction at a time                                |
 | what they write             | `BACKGROUND_BYTES_PER_S_MAX`, and in small portions                        |
 | RocksDB's own log           | two files of 1 MiB                                                         |

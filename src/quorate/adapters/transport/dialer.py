@@ -6,7 +6,7 @@ and both are lost.
 
 The other side dials as well, but *reluctantly*, once in a few seconds and only while there is no connection: for where
 connections can be opened in one direction alone, the wrong one; for a peer that does not know this node's address; and
-because a removed node that comes back (hard case 16) must meet somebody who tells it, though nobody dials it any more.
+because a removed node that comes back must meet somebody who tells it, though nobody dials it any more.
 A node that is not where the ring says is eager towards all (see `tcp.py`), since most peers cannot dial it.
 
 If all members have moved at once, nobody is where the ring says. Then some attempts go elsewhere (`meeting.py`): the

@@ -3,9 +3,9 @@
 - A *guest* has a number above all that this node knows, so it is a member of a newer ring than ours (see
   `core.wire.handshake`). It stays until a ring says who it is, or that its number belongs to somebody else.
 - A *lingering* peer was a member, and is none by the newest ring; for as long as this node says so it keeps the
-  connection that it has and may have another one, since it may have something to hand over (hard case 14).
+  connection that it has and may have another one, since it may have something to hand over.
 
-Everybody else is refused, those that were removed by that name (hard case 16).
+Everybody else is refused, those that were removed by that name.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ Invariants:
   dialer opens a second one only after it has lost the first. Only if both sides have dialled at the same time, which
   happens when all members have moved, both keep the connection that the higher number has dialled.
 - That is so for one process. Of two that live with one identity, the one that is connected stays: it is asked over its
-  own connection whether it is there, and the newcomer waits for the answer (hard case 55).
+  own connection whether it is there, and the newcomer waits for the answer.
 - A removed member is disconnected by `set_members` itself unless it lingers, and refused by the next handshake.
 - Connections of candidates are at most `CANDIDATE_CONNECTIONS_MAX`, and belong to nobody. The oldest makes room.
 - A candidate gets the identity of a member whose disk was lost only at the address of that member: else whoever knows

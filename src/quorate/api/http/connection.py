@@ -4,7 +4,7 @@ The library parses and answers one request after the other. What it does not bou
 
 - the head of a request, request line and fields together, before it is complete (the library bounds each field);
 - the time that a head, a body, or the reading of an answer may take: a half-sent request, or an answer that is not
-  read, must go on by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS` (slow loris, hard case 35);
+  read, must go on by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS` (slow loris);
 - the time until a client has authenticated, if it has to.
 
 As on the client port no connection has a timer; the server looks at all of them now and then (`overdue`). A client that

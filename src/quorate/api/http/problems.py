@@ -3,7 +3,7 @@
 A problem's `type` names what went wrong for programs, its `detail` says the cause and the next step for people, and its
 `instance` is the id of the request, which also stands in the header `Quorate-Request-Id` of every answer.
 
-`outcome` keeps the three outcomes of a request apart (hard case 31): it is "not done", or "unknown" with status 504
+`outcome` keeps the three outcomes of a request apart: it is "not done", or "unknown" with status 504
 alone. An answer that a write was not done is given only when it never will be.
 """
 

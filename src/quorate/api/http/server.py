@@ -6,7 +6,7 @@ from, its parameters, and then its handler. Each step may refuse it with a `Prob
 On stopping, connections without a request end at once, the others with the answer to the one they have begun.
 
 Rejected: the library's application with its router and middlewares. It decodes paths before they are taken apart, which
-loses keys with slashes, and costs a third of what the server can do (docs/decisions/0019-http.md).
+loses keys with slashes, and costs a third of what the server can do.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Budgets: how much extra work a node may make for others when things go badly.
 
-A hedge or a retry helps when one replica is slow, and kills the cluster when all are (scylladb#5715, hard cases 32,
-33). So extra requests are paid from a bucket that only regular requests fill: the extra load is bounded by a fraction
-of the real one, whatever happens.
+A hedge or a retry helps when one replica is slow, and kills the cluster when all are (scylladb#5715). So extra requests
+are paid from a bucket that only regular requests fill: the extra load is bounded by a fraction of the real one,
+whatever happens.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The bound follows what the node can do: while requests come back quickly the limit grows, and when most of them take
 longer than `TARGET_MS` it shrinks. What is above it is shed at once, before any work, with a time to come back at.
-Without this a node at three times its capacity spends itself on requests whose clients have given up (hard case 32).
+Without this a node at three times its capacity spends itself on requests whose clients have given up.
 
 Rejected: a fixed bound. The right one differs by a factor of a hundred between machines and between values of 10
 bytes and of a megabyte.

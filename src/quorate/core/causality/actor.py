@@ -15,7 +15,7 @@ that moved away. Each has its own marker, and the last rule keeps them apart: an
 and comes to another by a merge is an event that the other did not know, so that one loses its marker.
 
 A put may not go on with an actor of which an event still stands that its writer has not seen: the context that the
-writer gets back is a version vector, and would cover that event too (hard case 39). It takes another actor for which
+writer gets back is a version vector, and would cover that event too. It takes another actor for which
 the store vouches, and only if there is none a new one, while the marker stays. So a sibling is always the last event of
 its actor, and a clock has no more entries for one incarnation of a store than there ever were siblings at a time,
 however many writers go on side by side.
@@ -24,7 +24,7 @@ Invariants: epochs of a member only grow, over all its incarnations; an epoch is
 made durable first, so a crash may waste epochs and cannot repeat one.
 
 Rejected: an epoch a key, kept with the key: it is lost with the key, and a record that a handoff merges into nothing
-then continues under dots that were already issued (hard cases 1 and 2). Random epochs alone: nothing could be told
+then continues under dots that were already issued. Random epochs alone: nothing could be told
 about their order, so the floor could not exist, and old clock entries could not be recognised as old. The latest actor
 as the marker: two writers that each go on from their own last put would mint an epoch with every put.
 """

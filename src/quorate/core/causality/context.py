@@ -12,7 +12,7 @@ with too many entries for a token loses its oldest epochs: a put with it then se
 leave a sibling and cannot lose a write.
 
 Rejected: naming the context by a digest and keeping it on the node, because any node must accept any context, also
-after a restart. Refusing to encode a large clock, because its key could not be read any more (hard case 7).
+after a restart. Refusing to encode a large clock, because its key could not be read any more.
 """
 
 from __future__ import annotations

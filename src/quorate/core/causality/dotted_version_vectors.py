@@ -8,13 +8,13 @@ a sibling survives if the other side holds it too, or has never heard of it.
 Invariants (Preguiça et al., "Dotted Version Vectors", 2010; Almeida et al., "Scalable and Accurate Causality Tracking
 for Eventually Consistent Stores", DAIS 2014):
 - `sync` is commutative, associative and idempotent on the records that the protocol makes, so retries, hints, repair
-  and transfers may apply it in any order and any number of times (hard case 8);
-- all of this holds only while no dot is ever issued twice: `actor.py` is the rule that ensures it (hard cases 1, 2);
+  and transfers may apply it in any order and any number of times;
+- all of this holds only while no dot is ever issued twice: `actor.py` is the rule that ensures it;
 - a record's latest sibling is at least as late as every event that its clock covers: whatever overwrote an event, or
   beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
   `resolve_last_write_wins` after `sync` keeps the three laws;
 - a lifetime belongs to a sibling, and the later change of it wins. So a change goes wherever the value goes, and ends
-  with it: it never brings back a value that was overwritten meanwhile (hard case 40).
+  with it: it never brings back a value that was overwritten meanwhile.
 
 Rejected: a version vector a sibling, with which a coordinator cannot tell two writes of one stale context apart
 without an entry for each client; a causal graph, which is exact and unbounded (the tests use one as the judge).
@@ -243,9 +243,9 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
     """What the writer of `own`, a sibling of `record`, has seen after its put, if it had seen `seen` before. None: its
     write has been replaced.
 
-    All that `record` knows but the siblings that the writer was never shown, so that it does not replace them next time
-    (hard case 39). A version vector can say that, since a sibling is the last event of its actor
-    (`actor.unobstructed`); and who sees an event sees all that it had replaced.
+    All that `record` knows but the siblings that the writer was never shown, so that it does not replace them next
+    time. A version vector can say that, since a sibling is the last event of its actor (`actor.unobstructed`); and who
+    sees an event sees all that it had replaced.
     """
     if own is not None:
         seen = {**seen, own.actor: own.counter}
@@ -348,8 +348,8 @@ def winner(siblings: list[Sibling]) -> Sibling:
 def resolve_last_write_wins(record: Record) -> Record:
     """`record` with only its winner; the clock stays, so the others count as overwritten everywhere.
 
-    Causality comes first: `sync` has removed what was overwritten, and time decides only between concurrent siblings
-    (hard case 29). Returns the same object if there is nothing to remove.
+    Causality comes first: `sync` has removed what was overwritten, and time decides only between concurrent siblings.
+    Returns the same object if there is nothing to remove.
     """
     if len(record.siblings) < 2:
         return record

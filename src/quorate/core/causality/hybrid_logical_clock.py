@@ -3,7 +3,7 @@
 A time is one integer, Unix milliseconds << 16 | logical, so that it compares, packs and sorts as one. When the wall
 clock stands still or goes back, the logical part counts on; its overflow simply carries into the milliseconds.
 
-Invariants (Kulkarni et al., "Logical Physical Clocks", OPODIS 2014; hard case 29):
+Invariants (Kulkarni et al., "Logical Physical Clocks", OPODIS 2014):
 - a tick is later than the `after` it was given, whatever any wall clock says or said: so an event is always later
   than what its writer had seen, and last-write-wins cannot undo a write that saw the other. Only at the end of time
   (`TIME_MAX`, in the year 6429), which somebody must have made up, is it equal to it; then dots decide;

@@ -13,7 +13,7 @@ vector that is part of a record or a context is never changed in place, which le
 arguments.
 
 Rejected: vectors with one entry per client, which grow with the number of clients and have to be pruned, and pruning
-invents conflicts (DeCandia et al., SOSP 2007, §4.4; hard case 7).
+invents conflicts (DeCandia et al., SOSP 2007, §4.4).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ and one that is near and begins to take as long is found as if all were near. Di
 account, so that a cluster in one place pays nothing for them.
 
 A peer whose answers take many times as long as those of the others is *slow*: it is asked late in reads, and still
-written to, so that its latency stays known (hard case 33). It is told by comparison, so load that slows all alike
+written to, so that its latency stays known. It is told by comparison, so load that slows all alike
 makes nobody slow. A peer that owes answers and says nothing at all is *silent* long before it is suspected, and asked
 last as well (see `silence`).
 

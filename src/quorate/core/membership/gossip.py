@@ -14,7 +14,7 @@ change reaches all in O(log n) rounds, because both sides of a conversation lear
 
 Invariants:
 - A table holds states of members of this node's ring, and of nobody else: whoever was removed is dropped with the ring
-  that removes it and cannot come back (hard case 16), and garbage finds no room.
+  that removes it and cannot come back, and garbage finds no room.
 - Of two states of a member the greater by (generation, sequence, bytes) stands. That is a total order and the merge is
   its maximum: commutative, associative, idempotent, and no two tables can take turns in convincing each other.
 - Only the member itself writes its state. If a greater one about it is under way than it ever wrote in this incarnation

@@ -11,7 +11,7 @@ for how long they have been in contact. Then each judges the other, before anyth
 - A peer that has received more from this very incarnation than it remembers to have sent: the machine was set back
   together with its memory.
 - A peer that was in contact with a copy of some member's store while that member was connected here belongs to a copy
-  of the cluster. The two never merge, whichever connected first (hard cases 20, 54).
+  of the cluster. The two never merge, whichever connected first.
 
 That a store of the same member is connected to the peer right now is not judged here: the transport asks it.
 

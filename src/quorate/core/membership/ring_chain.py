@@ -1,7 +1,7 @@
 """The chain of rings as one node knows it: its newest link, and the rules by which another is put to it.
 
 A ring that was decided is adopted if it is of this cluster and ranks higher by (forced, version); how many versions
-were missed in between does not matter, since a ring is whole. A ring of another cluster is refused (hard case 20).
+were missed in between does not matter, since a ring is whole. A ring of another cluster is refused.
 Two unequal rings of one position are a fork: each node keeps its own and reports the other (`node.ring.forks`).
 
 A node counts as having *confirmed* a ring when that is durable, never before: stages are built upon it.

@@ -14,7 +14,7 @@ Rules:
   Only those that are near count: the silence of the others shows too late, or is that of the long way to them.
 - A peer that is heard again stays aside for as long as its silence lasted, at most `ASIDE_MS_MAX`. One that works for
   a millisecond in every hundred would be trusted again with every sign of life, and cost the reads of the next 20 ms
-  each time (hard case 33).
+  each time.
 
 The judge of a moment is handed what is known at that moment, so a pause of this node is not its matter: who asks does
 not ask when it was late itself.

@@ -6,7 +6,7 @@ whose digest is not the merged record's is behind and wants repair.
 
 Only a home replica with a whole copy can know that a key has no value. The answer of a fallback, or of a replica that
 is being filled, counts towards R if the answers together hold a value. It never counts towards "not found", which takes
-R replicas that know (hard case 43).
+R replicas that know.
 
 Pure: replies in, a verdict out. "Absent" is an answer (digest 0) and counts towards R; a failure does not.
 Rejected: comparing only the clocks of R full records. It moves R values for each read where one is enough.

@@ -48,7 +48,7 @@ Why it is enough, by the version of the write and that of the read:
 It is not more than enough: with one source or one confirmation less, a schedule exists that loses a write or misses
 one. The tests find them.
 
-*Buckets whose n, r or w the plan changes* (hard cases 56 and 57). The side before goes by the old ones, N, R and W, the
+*Buckets whose n, r or w the plan changes*. The side before goes by the old ones, N, R and W, the
 side after by the new ones, n, r and w: a write needs W of O and w of A, a read R of O or r of A. What rests on a ≥ o
 above, or on a W that stays the same, does not hold for them: n may shrink, and where W was 1, an old write may be on a
 single replica that r = 2 others do not meet. So not only newcomers are filled but every replica of A, from o − W + 1 of
@@ -77,9 +77,9 @@ down, which costs little, and saves what was written with a smaller W than the b
 
 What this asks of others: confirmations are durable (a node whose disk was wiped must learn the newest ring from a
 majority before it answers anything); n, r and w of a bucket change by a plan and never while another is under way; what
-hints hold for a member that goes is handed to the replicas that come (hard case 14).
+hints hold for a member that goes is handed to the replicas that come.
 
-Rejected: to wait for every member (one dead node would stop every plan for ever, hard case 13); to wait for readers of
+Rejected: to wait for every member (one dead node would stop every plan for ever); to wait for readers of
 s before version 2 (1 → s and 2 → s need nothing, so it would only cost time); for changed properties, to fill only who
 needs it (which of them do depends on all six numbers, and comparing equal replicas costs next to nothing).
 """

@@ -11,7 +11,7 @@ is the same before and after it has one side, and is served as in a steady ring.
   which only homes count (as in a steady ring; `quorum/put_tally.py` does the counting). The joiner is thereby a
   home like any other: if it dies, what it should have got goes to a fallback as a hint.
 
-Availability (hard case 13). In a sloppy bucket a plan takes nothing away: every dead home, the joiner too, has a
+Availability. In a sloppy bucket a plan takes nothing away: every dead home, the joiner too, has a
 fallback for both its sides. In a strict one with W < N, writes survive the death of the joiner in each partition where
 it is the only newcomer, which is nearly all of them. What they do not survive there is the joiner *and* one of the two
 that stay, although before the plan that one failure was no matter. To let the side before decide alone instead would
@@ -25,8 +25,8 @@ Until its newcomers have connected (CONNECT), a plan has one side, the one befor
 Who may coordinate: the replicas of the side that is read (`coordinates`). A newcomer that is not filled would write
 over a value without having seen it. Who keeps records: all homes (`stores`).
 
-Invariants: `replicas` is never empty (hard case 18), has no member twice, and no two on one host if hosts are enough
-(hard case 17); fallbacks and homes are disjoint and together are all members, but for newcomers that are awaited.
+Invariants: `replicas` is never empty, has no member twice, and no two on one host if hosts are enough;
+fallbacks and homes are disjoint and together are all members, but for newcomers that are awaited.
 """
 
 from __future__ import annotations

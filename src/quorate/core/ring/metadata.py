@@ -9,7 +9,7 @@ other properties change with one version, on both sides.
 
 `to_value` and `of_value` lead to and from what Paxos sees (`core.membership.ring_consensus.RingValue`). Who may vote on
 the next version: the members of the side that is read, those that have stopped for good left out. A newcomer that is
-not filled has no vote, so that its death cannot hold up the plan that it is in (hard case 13).
+not filled has no vote, so that its death cannot hold up the plan that it is in.
 
 Rejected: the properties as a chain of their own (a plan relies on the n, r and w of all buckets, which would have to be
 frozen across two chains); properties merged by version and author, as they were before (of two changes one was lost).

@@ -5,8 +5,8 @@ between. Equal rings and equal requests give equal plans on every member, id inc
 can be committed at another.
 
 What is checked here, once for all that comes after: the ring after it is balanced and puts no two replicas on a host
-if it can (`placement.py`, hard case 17); it is not short of members or hosts where the ring before was not; nobody
-comes back that was removed (hard case 16); and the tokens that move are the fewest possible plus 5%.
+if it can (`placement.py`); it is not short of members or hosts where the ring before was not; nobody
+comes back that was removed; and the tokens that move are the fewest possible plus 5%.
 
 A plan may be about several members, so that a host with all its workers (`workers.py`) comes, goes or is replaced at
 once: what it holds is copied once, and not first to a sibling that goes next. The proof in `advance.py` counts

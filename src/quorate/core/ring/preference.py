@@ -11,9 +11,9 @@ Each pass keeps the walk's order. The first `n` of that order are the replicas a
 
 Invariants:
 - the partition's owner comes first;
-- replicas never share a host while there are at least `n` hosts (hard case 17), and span as many zones as they can;
+- replicas never share a host while there are at least `n` hosts, and span as many zones as they can;
 - the order does not depend on `n`, so raising a bucket's `n` adds replicas and replaces none;
-- every member is in the list exactly once, also one that owns no token (hard case 18: a list is never empty).
+- every member is in the list exactly once, also one that owns no token, so a list is never empty.
 
 Walks are not made by going around the ring. The walk of a partition is the owners from there to some later partition
 and then the walk of that one, each member where it comes first. So a few *anchors* are walked once, backwards around

@@ -21,7 +21,7 @@ FurtherOwners = Annotated[dict[Text, Owners], Meta(max_length=REGIONS_MAX)]
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A member of the cluster. Its identity is `id`; names, labels and addresses may change (hard case 21)."""
+    """A member of the cluster. Its identity is `id`; names, labels and addresses may change."""
 
     number: Number
     """Small integer, from 1, never used twice in the life of the cluster: it names the member on the wire."""

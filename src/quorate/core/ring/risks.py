@@ -1,4 +1,4 @@
-"""Risks: buckets that could lose acknowledged writes with a single host, and what to do about each (hard case 58).
+"""Risks: buckets that could lose acknowledged writes with a single host, and what to do about each.
 
 After members were lost for good there may be fewer left than r or w of a bucket. Then its requests are refused until an
 operator lowers them or adds members, so that is said here as well.

@@ -45,7 +45,7 @@ def hosts_of(members: Sequence[Member]) -> int:
 
 
 def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, BucketTable]:
-    """(the plan, the bucket table after it): more hosts bring more copies (hard case 58). Raises `CallerError`."""
+    """(the plan, the bucket table after it): more hosts bring more copies. Raises `CallerError`."""
     plan, table = wished(quorums(present)), present.buckets
     copies = copies_for(hosts_of(plan.after.members))
     if copies <= table.copies:

@@ -98,14 +98,14 @@ LONG_AGO_MS = 1
 
 
 class Departed(msgspec.Struct, frozen=True):
-    """A member that was removed: it never comes back under this id (hard case 16)."""
+    """A member that was removed: it never comes back under this id."""
 
     number: Number
     id: Text
     owes_since_ms: Count = 0
     """When (Unix milliseconds) it was removed, if it was out of reach then, or was said to have stopped for good, or
-    left with its whole region. Whenever it connects, it is let in to hand over what it holds, and for nothing else
-    (hard case 59). 0: others have all of it."""
+    left with its whole region. Whenever it connects, it is let in to hand over what it holds, and for nothing else.
+    0: others have all of it."""
 
 
 class StagedRing(Ring, frozen=True):
@@ -233,7 +233,7 @@ def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> 
 def move_member(ring: StagedRing, member: Member) -> StagedRing:
     """The next version, in which the member of this number has the name and the addresses of `member`.
 
-    Nobody's replicas change, so it takes no stages, and may be decided while a plan is under way (hard case 21).
+    Nobody's replicas change, so it takes no stages, and may be decided while a plan is under way.
     Raises `CallerError` if anything else differs, the name is another member's, or nothing changes.
     """
     known = next((one for one in ring.members if one.number == member.number), None)

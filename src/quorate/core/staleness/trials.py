@@ -5,7 +5,7 @@ replica and `A` for its acknowledgement to come back; a read takes `R` to get th
 paper is how this store works, and the trial follows the store:
 
 - The coordinator is a replica. Its own copy is there, and acknowledged, when it is committed locally.
-- A read asks R replicas, not all N: the coordinator reads its own copy at once, and R - 1 others (decision 0008).
+- A read asks R replicas, not all N: the coordinator reads its own copy at once, and R - 1 others.
 
 One trial draws everything once, and judges all R and W by it. Acknowledgements in their order tell when the put is
 answered for each W; of the R replicas that a read asks, the one that would show the write first tells how long after

@@ -14,7 +14,6 @@ import msgspec
 
 from quorate.core.changes import Change
 from quorate.core.errors import PeerError
-from quorate.core.far_write import FarWrite
 from quorate.core.limits import (
     BUCKET_NAME_BYTES_MAX,
     CONTEXT_TOKEN_BYTES_MAX,
@@ -23,6 +22,7 @@ from quorate.core.limits import (
     PEER_OUTPUT_BYTES_MAX,
 )
 from quorate.core.messages import (
+    FarWrite,
     ForwardPut,
     ForwardReply,
     HintedWrite,

@@ -6,7 +6,7 @@ receiver's estimate of the sender's clock (`age.py`) begins with the very first 
 
 Invariants:
 - A length is judged as soon as its four bytes are there, before anything it announces is waited for or stored, so a
-  stranger can make the reader hold `limit_bytes` and one chunk, never what the stranger declares (hard case 35).
+  stranger can make the reader hold `limit_bytes` and one chunk, never what the stranger declares.
 - Every byte is copied at most twice, however the stream is cut: a chunk that holds whole frames is sliced in place,
   and a frame that spans chunks grows in one bytearray, whose growth is amortised.
 - A bytearray from which a body was sliced is never resized: bodies are views into it, and a logged traceback may

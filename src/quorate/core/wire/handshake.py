@@ -36,9 +36,9 @@ authority to encrypt and to protect all that follows (`adapters.transport.tls`).
 The secret must be long and random: an acceptor that is an impostor receives one proof that it could test guesses
 against. Only a candidate gives such a proof; the membership key cannot be guessed.
 
-Refused by name: another cluster (hard case 20), a node that was removed and comes back (hard case 16), a member that
-the ring does not know or knows under another id, a second process with the identity of one that is connected (hard case
-55), a wrong secret, no common wire version, and ourselves.
+Refused by name: another cluster, a node that was removed and comes back, a member that
+the ring does not know or knows under another id, a second process with the identity of one that is connected,
+a wrong secret, no common wire version, and ourselves.
 
 A node that learns of its removal stops for good, and so does a copy that runs beside its original. So that must come
 from a member: it is told after the dialer's proof, with an HMAC over the refusal (`HandshakeRefused.proven`). Other

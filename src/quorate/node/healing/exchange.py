@@ -7,12 +7,12 @@
    records that this node lacks or holds otherwise, and with the keys that it wants itself.
 
 Records move whole and are merged as any replicated write is: an exchange mints no versions, so it brings back nothing
-that was overwritten (hard case 24). Limits on what clients may store do not apply (hard case 36).
+that was overwritten. Limits on what clients may store do not apply.
 
 Invariants: one question is on the way at a time (`FAR_LANES` to another region), and at most
 `EXCHANGE_WRITES_IN_FLIGHT_MAX` writes; nothing assumes that a partition fits in memory or into one turn of the loop;
 whatever goes wrong ends the partition or the exchange, is counted, and is tried again in a later exchange. One bad
-record holds up no other (hard case 28), and neither does a bug that one partition brings out: the error is raised when
+record holds up no other, and neither does a bug that one partition brings out: the error is raised when
 the others were compared.
 Rejected: sending whole leaves (a leaf of large values moves megabytes for one of them).
 """
@@ -412,7 +412,7 @@ class Exchange:
         try:
             decode_record(stored[2])
         except msgspec.DecodeError as error:
-            # It would cost the connection, with everything else that is on it (hard case 28).
+            # It would cost the connection, with everything else that is on it.
             found.left_out += 1
             found.immovable += 1
             self._ports.count("records_not_repaired")

@@ -10,7 +10,7 @@ In a cluster that was made just now, everybody is empty, and says so when asked:
 
 A partition is filled when every write that was acknowledged with the bucket's W must be in it again. That takes
 comparisons with N − W + 1 of the others, or with all of them if there are fewer (`core.ring.advance.sources_awaited`),
-and it is compared with every other that can be reached (hard case 44). With the defaults that is both others. So if one
+and it is compared with every other that can be reached. With the defaults that is both others. So if one
 of them is dead, filling waits until the operator declares that it has stopped for good, by `replace` or `leave` with
 `--stopped`; `waits_for` names it.
 
@@ -195,7 +195,7 @@ class Filling:
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
         """What this node holds of a partition, for buckets with `n`, is the same as at `peer` now; or differs only in
-        records that cannot be moved, ever: one of those does not keep a whole partition from being read (hard case 28).
+        records that cannot be moved, ever: one of those does not keep a whole partition from being read.
         `whole`: the peer is not being filled itself.
         """
         compared = self.partitions.get(partition)

@@ -2,14 +2,14 @@
 
 For each home that can be used, its hints are sent in key order, a bounded number on the way at a time and as fast as
 background work is admitted. A hint is removed when the home has acknowledged it durably and it still says what was
-sent. Whatever fails is tried again: refusals and silence are not success (hard case 15). The next pass begins behind
-it, so that a hint which its home never takes, or which is too large for a slow link, holds up no other (hard case 65).
+sent. Whatever fails is tried again: refusals and silence are not success. The next pass begins behind
+it, so that a hint which its home never takes, or which is too large for a slow link, holds up no other.
 
-Passes begin when a home is seen alive, at start-up too (hard case 9), and every `PASS_INTERVAL_MS` while there is
+Passes begin when a home is seen alive, at start-up too, and every `PASS_INTERVAL_MS` while there is
 anything to hand over. Hints never expire. What is kept for a home that stays away for `hint_home_awaited_ms` goes to
 the other home replicas of its key instead, and the home gets it from them by anti-entropy; if they are away as well, it
-stays here (hard case 46). A hint for a member that is gone goes to all replicas of its key, of which this node may be
-one (hard case 14); so does one whose home keeps that key no more. A node that has left the cluster does not wait for
+stays here. A hint for a member that is gone goes to all replicas of its key, of which this node may be
+one; so does one whose home keeps that key no more. A node that has left the cluster does not wait for
 homes that are away: its peers will not know it much longer, so the replicas that can be reached take what it keeps.
 
 A home is told in the introductions that there are hints for it, and asks again until there are none: so it knows that
@@ -21,11 +21,10 @@ from __future__ import annotations
 import logging
 
 from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.far_write import FarWrite
 from quorate.core.hints import Hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import is_storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.core.messages import Message, Status, Write
+from quorate.core.messages import FarWrite, Message, Status, Write
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -215,7 +214,7 @@ class Handoff:
 
     def _usable(self, stored_key: bytes, stored: bytes) -> Hint:
         """A hint that a home can take. Raises `DamagedRecord`: it would cost the connection with the home, and all
-        others would stay here (hard case 28)."""
+        others would stay here."""
         hint = unpack_hint(stored_key, stored)
         record_of(stored_key, hint)
         if not is_storage_key(split_hint_key(stored_key)[1], self._view.ring.partitions):
@@ -237,7 +236,7 @@ class Handoff:
                 self._on_outcome(home, delivery, stored_key, stored, gone=False)
 
         key = split_hint_key(stored_key)[1]
-        # By the bucket as it is now: as it was when the hint was written, it may drop siblings (hard case 57).
+        # By the bucket as it is now: as it was when the hint was written, it may drop siblings.
         bucket = self._view.bucket_of(key)
         try:
             self._storage.merge(key, hint.body, bucket, committed, None)

@@ -42,6 +42,7 @@ from quorate.core.messages import (
     HoldsAsk,
     HoldsReply,
     Message,
+    PartialWrite,
     Read,
     ReadReply,
     Status,
@@ -49,7 +50,6 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
-from quorate.core.partial_writes import PartialWrite
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
 from quorate.core.tombstone_collection import may_be_collected

@@ -1,7 +1,7 @@
 """The sweep: a slow walk over everything that this node stores, again and again.
 
 It does four things with each record that it comes by.
-- It checks it against its checksum, on the disk and not in the cache (hard cases 25, 28). A damaged one is reported and
+- It checks it against its checksum, on the disk and not in the cache. A damaged one is reported and
   counts as lost, in the hash trees too, so that the next exchange with a peer brings it back.
 - If this node is the first of the key's replicas of all regions, and the record holds something dead since before the
   horizon, it proposes it to the `TombstoneCollector`.
@@ -15,7 +15,7 @@ A pass takes as long as it takes: chunks bounded in records and bytes, a turn of
 never more than background work is admitted. It begins at a partition drawn by lot, so that nodes that are often
 restarted do not always look at the same ones.
 
-Invariants: nothing that is stored can end it, neither a record that cannot be read (hard case 28) nor a failing disk;
+Invariants: nothing that is stored can end it, neither a record that cannot be read nor a failing disk;
 should a bug end a pass, the next one begins all the same; it reads no record into the cache, where it would push out
 what clients use.
 Rejected: a queue of what was deleted, to be looked at when its time has come (to be kept on the disk, through crashes

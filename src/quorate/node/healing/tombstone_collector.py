@@ -16,7 +16,7 @@ A proof is kept in memory only: a restart forgets it, and the next sweep begins 
 is fenced, lags, is being filled, or whose clock is behind, prevents collections and nothing else; so does a change of
 the members that is under way.
 
-Invariants: mints no versions (hard case 24); removes no record without the proof of all members; everything is bounded.
+Invariants: mints no versions; removes no record without the proof of all members; everything is bounded.
 """
 
 from __future__ import annotations

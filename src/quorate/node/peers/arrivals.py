@@ -18,7 +18,6 @@ from typing import Any
 
 from quorate.core.changes import are_possible
 from quorate.core.errors import PeerError
-from quorate.core.far_write import FarWrite
 from quorate.core.keyspace import is_storage_key
 from quorate.core.limits import MEMBERS_MAX
 from quorate.core.membership.ring_consensus import (
@@ -36,6 +35,7 @@ from quorate.core.messages import (
     Collect,
     CollectAsk,
     CollectReply,
+    FarWrite,
     ForwardPut,
     HintedRead,
     HintedWrite,
@@ -45,6 +45,8 @@ from quorate.core.messages import (
     IntroductionReply,
     LeafKeys,
     LeafKeysReply,
+    RegisterAccept,
+    RegisterAsk,
     Scan,
     ScanReply,
     TreeRoots,
@@ -53,7 +55,6 @@ from quorate.core.messages import (
 )
 from quorate.core.ports import Clock
 from quorate.core.ranges import CLOCKS_APART_MAX_MS
-from quorate.core.register_messages import RegisterAccept, RegisterAsk
 from quorate.core.ring.metadata import of_value
 from quorate.core.tombstone_collection_stamps import number_of, time_of
 from quorate.node.view import ClusterView

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from quorate.core.far_write import FarWrite
 from quorate.core.messages import (
     Collect,
     CollectAsk,
     CollectReply,
+    FarWrite,
     ForwardGet,
     ForwardPut,
     ForwardReply,

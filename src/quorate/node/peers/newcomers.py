@@ -6,8 +6,8 @@ waits for that (`node.ring.keeper`), any other is dropped.
 
 The ring that it brings, and what it says of its store, is believed only if this node cannot find out by itself. With a
 majority of the voters that it knows in reach, it can: one of them has accepted what was decided, and has it, or
-completes the vote. Without, it may have been away for so long that only newcomers are left (hard case 48), or was set
-back to a time when it was alone (hard case 51).
+completes the vote. Without, it may have been away for so long that only newcomers are left, or was set
+back to a time when it was alone.
 """
 
 from __future__ import annotations

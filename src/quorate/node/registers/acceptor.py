@@ -9,9 +9,8 @@ from __future__ import annotations
 from quorate.core.causality.actor import member_of
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX
-from quorate.core.messages import Status
+from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.record_types import NO_BALLOT, Ballot
-from quorate.core.register_messages import OUTBID, RegisterAccept, RegisterAsk, RegisterReply
 from quorate.core.registers import ROUND_MAX, register_of_peer
 from quorate.node.fence import Fence
 from quorate.node.peers.dispatch import Handler
@@ -49,7 +48,7 @@ class Acceptor:
             return
         promised = self._registers.promised(key, held)
         if ballot != NO_BALLOT and ballot < promised:
-            self._send(member, RegisterReply(message.id, OUTBID, promised))
+            self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
         body = b"" if held.digest == message.digest else held.body
         reply = RegisterReply(message.id, Status.OK, promised, held.digest, body, self._registers.votes(key, held))
@@ -80,7 +79,7 @@ class Acceptor:
             return
         promised = self._registers.promised(key, held)
         if register.ballot < promised:
-            self._send(member, RegisterReply(message.id, OUTBID, promised))
+            self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
         reply = (member, RegisterReply(message.id, Status.OK))
         if held.body == message.body:

@@ -22,11 +22,10 @@ from quorate.core.causality.version_vectors import covers
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.limits import RECORD_BYTES_MAX
-from quorate.core.messages import Status
+from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
-from quorate.core.register_messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.core.register_values import RegisterValue, Result
 from quorate.core.registers import Majority, ballot_of, encode_register, is_majority, latest, register_of_peer
 from quorate.core.store import Failure, FailureKind, PutRequest

@@ -31,8 +31,8 @@ from msgspec.structs import replace
 
 from quorate.core.errors import StorageError
 from quorate.core.membership.ring_ledger import Memory
+from quorate.core.messages import Renewal
 from quorate.core.ports import Space
-from quorate.core.register_messages import Renewal
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.store import Failure
 from quorate.node.healing.filling import Filling

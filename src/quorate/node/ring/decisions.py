@@ -2,10 +2,10 @@
 
 `decide` takes a *change*, a function from the present metadata to the wanted ones, and not a ring: if another ring is
 decided meanwhile, the change is made once more upon that one. So of two changes at once both happen, one after the
-other, or the second is refused by its own function with a reason (hard case 11: no two histories).
+other, or the second is refused by its own function with a reason, so there are never two histories.
 
 One change at a time; a second one waits for the first. A ring that this node voted for and never saw decided is
-proposed again after a while by whoever notices first: its proposer may be gone (hard case 19).
+proposed again after a while by whoever notices first: its proposer may be gone.
 
 Invariants: an attempt's messages leave only after the proposer's own promise is durable; attempts, their time and the
 waits between them are bounded; the outcome is "decided", "refused", or honestly "unknown".
@@ -204,7 +204,7 @@ class RingDecisions:
 
     def _give_up(self, base: RingValue, failure: Failure) -> None:
         """The change cannot be tried (again) upon `base`. "Not done" is only true if nothing that was proposed for it
-        can have been decided, or come to be: nothing was, or another ring has taken its place (hard case 31)."""
+        can have been decided, or come to be: nothing was, or another ring has taken its place."""
         request = self._current
         assert request is not None
         if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:

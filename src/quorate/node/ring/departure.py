@@ -1,12 +1,12 @@
 """Departure: what becomes of a node that the ring does not contain any more.
 
-It may hold hints for others (hard case 14), or the second copy of what was written while a replica was away, and
+It may hold hints for others, or the second copy of what was written while a replica was away, and
 clients may not know yet that it is gone. So it stays for a while: it hands its hints to the replicas of their keys, and
 gives these what they lack of its records (`sweep`), forwards what clients ask, takes no writes of its own, and ends
 when nothing is left to do. Hints it keeps for as long as nobody takes them. If it took part in the plan by which it
 left, its records are with its successors anyway, so if one of these stays away it ends after `STALLED_MS` without
 progress. If it was removed without its doing, and finds out when it comes back, or left with its whole region, it may
-hold what nobody else has, and waits until all of it is taken (hard case 59). Its peers let it connect until it ends
+hold what nobody else has, and waits until all of it is taken. Its peers let it connect until it ends
 (`core.ring.transition.Departed.owes_since_ms`).
 """
 

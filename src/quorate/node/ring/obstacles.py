@@ -1,4 +1,4 @@
-"""Obstacles: which members a plan waits for that do not answer, and what an operator can do about each (hard case 60).
+"""Obstacles: which members a plan waits for that do not answer, and what an operator can do about each.
 
 A plan copes with members that are down, as far as the rules of `core.ring.advance` allow. What it cannot do without is
 said at once, in the reply to the command that began it, and again wherever the plan is shown.

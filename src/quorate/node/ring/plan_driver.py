@@ -2,8 +2,8 @@
 
 Every voter looks twice a second whether the next stage may be decided, first by what gossip told. If so, it waits a
 moment longer the higher it stands among the voters, so that usually one proposes; then it asks the members themselves,
-since what gossip told may be of a former incarnation of a wiped node (decision 0017), and proposes the next ring. If
-the proposer dies, the next one in the row goes on (hard case 19): a plan is never stuck for want of the node that the
+since what gossip told may be of a former incarnation of a wiped node, and proposes the next ring. If
+the proposer dies, the next one in the row goes on: a plan is never stuck for want of the node that the
 operator spoke to.
 
 A newcomer that does not connect within a minute has its plan taken back: nothing depends on it yet. From the next stage
@@ -245,7 +245,7 @@ class PlanDriver:
 
     def _leaver_is_away(self) -> bool:
         """Is a member out of reach that this plan lets go at its next stage? It may hold hints, and once it is gone it
-        is refused (hard case 14). One that has stopped for good is named as such by the operator."""
+        is refused. One that has stopped for good is named as such by the operator."""
         transition = self._view.ring.transition
         if transition is None or transition.stage != Stage.READ_NEW:
             return False

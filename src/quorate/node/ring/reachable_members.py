@@ -1,7 +1,7 @@
 """Which members answer right now, to this node or to any node that it can reach.
 
 An operator who declares that a member is lost may have typed the wrong name, or may sit on the wrong side of a network
-partition (hard case 59). One node's opinion settles neither, so every member in reach is asked to try.
+partition. One node's opinion settles neither, so every member in reach is asked to try.
 """
 
 from __future__ import annotations

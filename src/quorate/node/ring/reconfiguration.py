@@ -167,7 +167,7 @@ class Reconfiguration:
             self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
 
     def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if none of these members answers any node that can be reached (hard case 59)."""
+        """Call `go_on` if none of these members answers any node that can be reached."""
         names = self._peers.names
 
         def on_found(present: Present, _tried: int) -> None:

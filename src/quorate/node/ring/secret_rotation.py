@@ -8,7 +8,7 @@ one goes by. The second decision is made when all members go by the first. No co
 request fails.
 
 A member that is down when the old pair is dropped cannot connect again until an operator gives it a newer cluster file.
-The same is so of a node that was removed and may still hand over what only it has (hard case 59): it gets no new
+The same is so of a node that was removed and may still hand over what only it has: it gets no new
 secrets. So the cluster waits for both, unless an operator says otherwise.
 
 Rejected: a time after which the old pair is dropped by itself (a member may be down for longer, and nobody would know

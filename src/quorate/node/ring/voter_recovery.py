@@ -6,7 +6,8 @@ who is ahead sends the newer one, and the questions are put again there (`core.m
 
 It serves as soon as it is certain. If some voters stay out of reach for `PATIENCE_MS`, a majority (itself included)
 that stands where it stands is enough to serve, though not to vote: a write must not be refused because one disk was
-lost while another node is down. What that risks is named in decision 0018.
+lost while another node is down. The risk: a ring that this member decided with one that is now unreachable stays
+unknown until that one returns, and reads of that ring may miss writes that were acknowledged in between.
 
 A wiped store that knows only itself, or only others that were wiped, is no new cluster: there may be members that it
 does not know. It serves when one that remembers has connected, and says so until then.

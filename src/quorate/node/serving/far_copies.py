@@ -19,9 +19,8 @@ from collections.abc import Callable, Iterable
 from typing import ClassVar, Final
 
 from quorate.core.errors import Overloaded, PeerError, StorageError
-from quorate.core.far_write import FarWrite
 from quorate.core.limits import FAR_COPIES_BYTES_MAX
-from quorate.core.messages import Status, Write, WriteReply
+from quorate.core.messages import FarWrite, Status, Write, WriteReply
 from quorate.core.quorum.second_round import Contested
 from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers

@@ -1,7 +1,7 @@
 """Requests for partitions that this node does not hold: handed to a replica, which coordinates them.
 
-A forward is never forwarded again, and the target is the only coordinator (hard case 5). All puts of a key go to the
-same replica while it can be used, so that those of one pipeline take effect in their order (hard case 37). A get may be
+A forward is never forwarded again, and the target is the only coordinator. All puts of a key go to the
+same replica while it can be used, so that those of one pipeline take effect in their order. A get may be
 handed to another replica whenever the first does not answer. A put may be only if it certainly did not arrive, or if it
 carries an operation id, so that a second coordination is recognised as the same write.
 
@@ -9,7 +9,7 @@ Each target has a third of the time, and the time that its answer and those of i
 
 The last third of a put's time belongs to this node itself: replicas that are connected and silent, as all are in the
 first second of a partition, must not use it up. Whoever coordinates then, a write that may have arrived somewhere
-never ends as "not done" (hard case 31). A get has no such way out: a fallback that holds nothing proves nothing.
+never ends as "not done". A get has no such way out: a fallback that holds nothing proves nothing.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class ForwardOperation:
             return
         if isinstance(result, Failure) and result.kind != "unknown":
             # This target did nothing. Another one may still, and one that fell silent may already have. What one
-            # sheds must not fall on all the others as well, beyond the budget (hard case 32).
+            # sheds must not fall on all the others as well, beyond the budget.
             if self.candidates and (
                 result.kind == "unavailable" or (result.kind == "overloaded" and coordinator.load.retries.take())
             ):

@@ -49,7 +49,7 @@ GetReply = Callable[[GetResult | Failure], None]
 
 
 class _Unreadable(Exception):
-    """Somebody answered with bytes that are no record: what an earlier release may have stored (hard case 28)."""
+    """Somebody answered with bytes that are no record: what an earlier release may have stored."""
 
     def __init__(self, digest: int) -> None:
         super().__init__()

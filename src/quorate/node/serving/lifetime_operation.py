@@ -2,7 +2,7 @@
 
 Three parts that exist already: a get, `change_lifetime` of the records' algebra, and the sending of a record. Since no
 version is made, what a client puts between the read and the write stands afterwards on every replica, whichever of the
-two arrives first (hard case 40).
+two arrives first.
 
 Any node does this itself: it needs no actor, so there is no reason to hand it to a replica. One that is none keeps no
 copy either.

@@ -5,7 +5,7 @@ they hold, and the lists are merged. Replicas that agree on a key (equal digests
 read with a quorum. So a page is as true as a get of each of its keys, and costs little more than R scans. If buckets
 have different numbers of replicas, a listing of all buckets asks R replicas for each of these numbers.
 
-Tombstones and expired values are looked at as well, and there may be any number of them (hard case 66). So a page is
+Tombstones and expired values are looked at as well, and there may be any number of them. So a page is
 bounded by time: after `LIST_PAGE_MS` it ends where it is, maybe short or empty, with a cursor. The same goes for a page
 that cannot go on, once it has come any further than the one before it.
 

@@ -1,6 +1,6 @@
 """One put at its coordinator: commit locally, send the whole record to the others, answer after W acknowledgements.
 
-The three outcomes are kept apart (hard case 31). Until the local commit nothing has happened, so a failure is "not
+The three outcomes are kept apart. Until the local commit nothing has happened, so a failure is "not
 done". From the local commit on the value exists and will spread, so a failure is "unknown".
 
 A home that is slow, refuses or disappears while the put is under way is replaced by the next fallback, within the
@@ -19,8 +19,7 @@ from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, StorageError
 from quorate.core.keyspace import split_storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN
-from quorate.core.messages import NO_PREVIOUS, HintedWrite, Status, Write, WriteReply
-from quorate.core.partial_writes import Edit, PartialWrite
+from quorate.core.messages import NO_PREVIOUS, Edit, HintedWrite, PartialWrite, Status, Write, WriteReply
 from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.core.quorum.second_round import (
     CONTESTED,
@@ -233,7 +232,7 @@ class PutOperation(PutTally):
             self._act_on(self._held_by(member, self._home_of(member)))
             return
         if status == _OVERLOADED:
-            # What is shed there must not fall on the next node as well, or overload spreads (hard case 32).
+            # What is shed there must not fall on the next node as well, or overload spreads.
             self._lost(member, self.coordinator.load.retries.take())
             return
         if status == _WANTS_WHOLE and self.body:

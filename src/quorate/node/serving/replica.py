@@ -22,9 +22,11 @@ from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED
 from quorate.core.messages import (
     FLAG_FSYNC,
     FLAG_LAST_WRITE_WINS,
+    FLAG_REGISTER,
     UNKNOWN_DIGEST,
     HintedRead,
     HintedWrite,
+    PartialWrite,
     Read,
     ReadReply,
     Scan,
@@ -34,7 +36,6 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
-from quorate.core.partial_writes import PartialWrite
 from quorate.core.ports import Space
 from quorate.core.quorum.second_round import (
     CONTESTED,
@@ -46,7 +47,6 @@ from quorate.core.quorum.second_round import (
     told,
 )
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
-from quorate.core.register_messages import FLAG_REGISTER
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.ports import Ports

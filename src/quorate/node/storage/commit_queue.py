@@ -6,7 +6,7 @@ Invariants:
 - A waiter of a plain write is told after its batch is with the operating system; a waiter of a synced write after its
   batch is on the disk. The engine runs one fsync at a time; whoever comes meanwhile shares the next one.
 - What a put sends to other replicas leaves only after its own batch is with the operating system. Otherwise a killed
-  process would forget a dot that its peers already hold, and issue it again (hard case 1).
+  process would forget a dot that its peers already hold, and issue it again.
 - When the engine fails, all waiters are told so, nothing is acknowledged, and the node is fenced.
 - Every waiter is told, whatever another one's callback raises. That comes out when all are done.
 
@@ -86,8 +86,8 @@ class CommitQueue:
         """Write the batch now if it holds this data key, because somebody else is about to see what is under it.
 
         A reader that had seen a queued value could put with its dot in the context; if the process was killed before
-        the batch was written, the dot would be issued again, and the context would erase that other event (hard
-        case 1). Rejected: to let the read wait for the turn's batch, which is one batch fewer, and two ways for every
+        the batch was written, the dot would be issued again, and the context would erase that other event.
+        Rejected: to let the read wait for the turn's batch, which is one batch fewer, and two ways for every
         read to go on. Raises `StorageError`.
         """
         if key in self._queued:

@@ -1,4 +1,4 @@
-"""What becomes of a damaged record that no replica has any more (hard case 25).
+"""What becomes of a damaged record that no replica has any more.
 
 A damaged record counts as not there, and an exchange brings it back from a replica that has it. If the others have
 collected it meanwhile, nobody will: its bytes would stay, be reported in every sweep, and make this replica refuse all

@@ -1,5 +1,4 @@
-"""Documents of the META space: each with a checksum, so that a torn or damaged one is noticed, never believed (hard
-cases 25, 26)."""
+"""Documents of the META space: each with a checksum, so that a torn or damaged one is noticed, never believed."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ that is an older copy of itself does not know what its later incarnation has res
 incarnation begins where the clock says, if that is higher (`first_epoch`).
 
 A damaged counter is never believed: one flipped bit could make it smaller, and every dot after it one that was issued
-before (hard cases 1, 25). The node then does not start, and says why.
+before. The node then does not start, and says why.
 
 The floor is the oldest epoch that the store vouches for. It is raised, durably, when the store is opened and may have
 forgotten writes: the machine went down, or this is a copy of a store that was in use, or one that was set back. A store

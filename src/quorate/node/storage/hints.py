@@ -145,7 +145,7 @@ class HintStore:
         """What this node keeps of `key` for any of `homes`, merged; and the actor to go on with for `actor_of`, or 0.
 
         An actor lives and ends with one hint. Another home's hint may hold it with fewer events, and going on from
-        there would issue a dot twice (hard cases 1, 2).
+        there would issue a dot twice.
         """
         if not self.by_home:
             return None, 0
@@ -163,7 +163,7 @@ class HintStore:
         return record, actor
 
     def held_written(self, homes: Sequence[int], key: bytes) -> Record | None:
-        """As `held`, for whoever shows it to somebody else: a kill does not take it back any more (hard case 1)."""
+        """As `held`, for whoever shows it to somebody else: a kill does not take it back any more."""
         if not self.by_home:
             return None
         for home in homes:

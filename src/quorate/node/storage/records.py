@@ -87,7 +87,7 @@ class RecordStore:
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
-        """As `read`, for whoever shows it to somebody else: a kill does not take it back any more (hard case 1)."""
+        """As `read`, for whoever shows it to somebody else: a kill does not take it back any more."""
         self._commits.write_if_queued(key)
         return self.read(key, remember)
 
@@ -110,7 +110,7 @@ class RecordStore:
 
     def _readable(self, key: bytes, body: bytes) -> Record | None:
         """The stored record in `body`. None if it is whole by its checksum and yet no record: something else was stored
-        under the key, which the next write replaces (hard case 28)."""
+        under the key, which the next write replaces."""
         try:
             return self.decoded.decode(key, body)
         except msgspec.DecodeError as error:

@@ -2,9 +2,9 @@
 
 A clean stop writes the trees into the META space, and the next start reads them and removes them before anything else
 is written: so trees on the disk are always those of the data beside them, and a start that finds none, or was preceded
-by an unclean stop, makes them anew from the data (hard case 28). One document for each tree that is not empty, and last
+by an unclean stop, makes them anew from the data. One document for each tree that is not empty, and last
 a head that says how many there are and what they were made for; each with a checksum, so that a torn or damaged one
-is noticed (hard case 25).
+is noticed.
 
 Rejected: trees kept on the disk all the time (each write would write a second place, or the two would differ after a
 crash); one document for all (megabytes in one value).

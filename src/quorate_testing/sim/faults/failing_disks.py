@@ -1,4 +1,4 @@
-"""Faults of disks that fail: full, read-only, or with errors on reads, writes or syncs (hard cases 26, 27).
+"""Faults of disks that fail: full, read-only, or with errors on reads, writes or syncs.
 
 A node whose disk fails fences itself and acknowledges nothing any more, and no healing lifts that: an operator has to
 mend the disk and to restart the process. So he does here at the end of each fault, in any way that a process can end.

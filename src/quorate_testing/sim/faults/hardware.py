@@ -1,6 +1,6 @@
 """Faults of hardware: clocks that jump, disks that are slow, and bits that flip on them.
 
-A bit flips in what a node is promised to survive (hard cases 25, 28): in records, which come back from other replicas;
+A bit flips in what a node is promised to survive: in records, which come back from other replicas;
 in hints, which count as lost; in hash trees that wait for the next start, which are made anew. Never in the documents
 that a node cannot do without, its counter of epochs and its ledger of rings: it refuses to start then, and says why,
 and its operator replaces the disk. That is a wipe, which is a kind of its own.

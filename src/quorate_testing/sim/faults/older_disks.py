@@ -1,4 +1,4 @@
-"""Faults by which a store becomes an older state of itself (hard cases 51 to 53, 61).
+"""Faults by which a store becomes an older state of itself.
 
 - *Set back*: a copy is taken of the disk of a running node, or of one that is restarted, and put back a while later. If
   the machine has stayed up it notices; if it starts anew, the other members have to. (What they cannot notice, in runs

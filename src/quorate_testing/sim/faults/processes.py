@@ -151,8 +151,8 @@ class ProcessFaults:
         self._back(victim, rng)
 
     def _homes(self, fault: Occurrence) -> str:
-        """All replicas of one key are out of reach at once, or all but one: killed, or cut off from all others (hard
-        case 43). A rack with a common switch, or a common fuse."""
+        """All replicas of one key are out of reach at once, or all but one: killed, or cut off from all others.
+        A rack with a common switch, or a common fuse."""
         rng, scene = fault.rng, self._scene
         cluster = scene.cluster
         replicas = list(cluster.replicas(scene.any_key(rng)))  # Fewer than n while a cluster grows.

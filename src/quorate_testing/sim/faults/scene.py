@@ -5,11 +5,11 @@ every acknowledged write would survive on another disk:
 - a killed process loses nothing, in either durability mode, and is always allowed;
 - a lost machine loses what was not synced: always allowed with durability `fsync`, which promises to survive just
   that; with `os` only while the acknowledged writes among it are on other disks;
-- a wiped disk is allowed only while others hold all that it held (hard case 1);
-- so is a flipped bit, for the one record that it is in (hard case 25);
+- a wiped disk is allowed only while others hold all that it held;
+- so is a flipped bit, for the one record that it is in;
 - a key without conflicts is decided by a majority of its replicas, so only one of them at a time may forget its votes;
 - a disk that fails takes nothing that was acknowledged as synced, and is always allowed. After a failed sync nobody
-  knows what of the rest is stored: losing some of it is a loss of power (hard case 27).
+  knows what of the rest is stored: losing some of it is a loss of power.
 
 Every fault that happens has a name, and draws all that it needs from a stream of that name. So a run without one of
 them differs by nothing but what follows from that: how a failing run is made smaller.

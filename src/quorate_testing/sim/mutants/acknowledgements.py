@@ -20,7 +20,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 
 
-@mutant("A put is acknowledged at W-1 replicas.", ("W", "R", "D"), hard_cases=(11,))
+@mutant("A put is acknowledged at W-1 replicas.", ("W", "R", "D"))
 def acknowledge_one_replica_early(patches: Patches) -> None:
     place = list(inspect.signature(PutOperation.__init__).parameters).index("w") - 1
 
@@ -30,7 +30,7 @@ def acknowledge_one_replica_early(patches: Patches) -> None:
     genuine = patches.replace(PutOperation, "__init__", init)
 
 
-@mutant("An fsync is reported as complete before it has run.", ("W", "D"), hard_cases=(27,))
+@mutant("An fsync is reported as complete before it has run.", ("W", "D"))
 def fsync_is_skipped(patches: Patches) -> None:
     def sync(self: Any, waiters: Any) -> None:
         for callback, argument in waiters:
@@ -71,7 +71,6 @@ def fallbacks_count_although_the_bucket_is_strict(patches: Patches) -> None:
     ("W",),
     SimOptions(seconds=30, nodes=5, durability="fsync", faults=("pause", "slow disk", "slow node")),
     "a replica must acknowledge later than its fallback, while the put still waits for its own disk",
-    (11,),
     unseen_because="the missing copy has nearly always reached another replica by then; a scenario covers it",
 )
 def a_fallback_counts_beside_its_home(patches: Patches) -> None:
@@ -87,7 +86,6 @@ def a_fallback_counts_beside_its_home(patches: Patches) -> None:
     ("W",),
     SimOptions(seconds=20, faults=("duplication", "slow link", "slow disk")),
     "a message must be duplicated while the put is undecided",
-    (11,),
 )
 def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
     def on_reply(self: Any, member: int, message: Any) -> None:
@@ -99,7 +97,7 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
     genuine = patches.replace(PutOperation, "on_reply", on_reply)
 
 
-@mutant("A put that may have been done is reported as not done.", ("F",), hard_cases=(31,))
+@mutant("A put that may have been done is reported as not done.", ("F",))
 def unknown_is_called_not_done(patches: Patches) -> None:
     def settle(self: Any, verdict: int, silent: Any = None) -> None:
         if verdict == FAIL:
@@ -130,7 +128,6 @@ def answers_come_twice(patches: Patches) -> None:
     ("A",),
     SimOptions(seconds=20, faults=(ONE_DOWN,)),
     "check A applies only if one node at a time is down",
-    (13,),
 )
 def nobody_stands_in(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
@@ -142,9 +139,8 @@ def nobody_stands_in(patches: Patches) -> None:
 @mutant(
     "A duplicate of a forwarded put is accepted after the first was refused.",
     ("F",),
-    hard_cases=(31,),
-    unseen_because="the reason for the refusal must disappear between a forward and its duplicate; the test of hard "
-    "case 31 covers it",
+    unseen_because="the reason for the refusal must disappear between a forward and its duplicate; a regression "
+    "test covers it",
 )
 def a_forward_that_comes_twice_is_done_twice(patches: Patches) -> None:
     patches.replace(Node, "_first_of", lambda self, member, number: True)
@@ -153,7 +149,6 @@ def a_forward_that_comes_twice_is_done_twice(patches: Patches) -> None:
 @mutant(
     "Requests that expired on the way are executed.",
     ("F", "Z", "D", "R", "W"),
-    hard_cases=(31, 32),
     unseen_because="the client was told that the outcome is unknown, so this only costs capacity under overload, "
     "which no check measures",
 )
@@ -172,7 +167,6 @@ def expired_requests_are_done(patches: Patches) -> None:
     ("W", "Q", "R", "D"),
     SimOptions(seconds=20, faults=("membership", "kill", "partition", "isolate", "pause", "slow link")),
     "there are two sides only while members change",
-    (11, 12),
 )
 def one_side_is_enough(patches: Patches) -> None:
     def init(self: Any, needed: Any, sides: Any, *rest: Any) -> None:

@@ -21,7 +21,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 
 
-@mutant("A read is answered after R-1 replicas.", ("R", "Q"), hard_cases=(12,))
+@mutant("A read is answered after R-1 replicas.", ("R", "Q"))
 def read_stops_one_replica_early(patches: Patches) -> None:
     place = list(inspect.signature(GetOperation.__init__).parameters).index("r") - 1
 
@@ -36,7 +36,6 @@ def read_stops_one_replica_early(patches: Patches) -> None:
     ("R",),
     SimOptions(seconds=20, faults=("partition", "isolate", "kill", "one way", "bridge", "ring")),
     "a replica must be reachable from some nodes only",
-    (12,),
 )
 def fallbacks_answer_although_the_bucket_is_strict(patches: Patches) -> None:
     def init(self: Any, node: Any, bucket: Any, *rest: Any) -> None:
@@ -52,7 +51,6 @@ def fallbacks_answer_although_the_bucket_is_strict(patches: Patches) -> None:
     ("R", "Q"),
     SimOptions(seconds=40, faults=("slow link", "pause", "slow disk", "partition", "isolate")),
     "reads are hedged only if a replica is slow",
-    (33,),
 )
 def a_hedge_counts_twice(patches: Patches) -> None:
     def take_unasked(self: Any) -> Any:
@@ -73,7 +71,7 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
     genuine = patches.replace(GetTally, "_verdict", verdict)
 
 
-@mutant("Reads return expired values.", ("Z",), hard_cases=(24,))
+@mutant("Reads return expired values.", ("Z",))
 def expired_values_are_answered(patches: Patches) -> None:
     def live(record: Any, now_ms: int) -> Any:
         return genuine(record, 0)
@@ -91,7 +89,6 @@ def what_is_dead_is_listed(patches: Patches) -> None:
     ("F", "C", "record", "exception"),
     SimOptions(seconds=20, faults=(BIT_FLIP,)),
     "few faults flip a bit",
-    (25,),
 )
 def damaged_records_are_returned(patches: Patches) -> None:
     def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
@@ -107,7 +104,6 @@ def damaged_records_are_returned(patches: Patches) -> None:
     ("C", "T", "R", "D", "Q"),
     SimOptions(seconds=20, faults=(BIT_FLIP,)),
     "few faults flip a bit",
-    (25, 28),
 )
 def damage_reads_as_nothing(patches: Patches) -> None:
     def read(self: Any, key: bytes, remember: bool = True) -> Any:
@@ -125,7 +121,6 @@ def damage_reads_as_nothing(patches: Patches) -> None:
     ("N",),
     SimOptions(seconds=20, faults=("homes",)),
     "all replicas of a key must be unreachable at the same time",
-    (43,),
 )
 def fallbacks_say_not_found(patches: Patches) -> None:
     patches.replace(GetTally, "proves_absence", lambda self: True)
@@ -136,7 +131,6 @@ def fallbacks_say_not_found(patches: Patches) -> None:
     ("N", "R"),
     SimOptions(seconds=20, faults=("wipe", "homes")),
     "a disk must be lost, and a third replica must have missed the write",
-    (1, 22),
     "the node also refuses while others keep hints for it, which covers nearly every seed; a scenario covers it",
 )
 def an_empty_store_answers_as_if_it_were_filled(patches: Patches) -> None:
@@ -148,7 +142,6 @@ def an_empty_store_answers_as_if_it_were_filled(patches: Patches) -> None:
     ("N", "R"),
     SimOptions(seconds=40, faults=("wipe", "kill", "isolate", "partition", "slow link")),
     "a disk must be lost while the only other replica with a write is unreachable",
-    (44,),
     "it needs several faults at the same time; a scenario covers it",
 )
 def a_new_disk_is_filled_from_whoever_is_there(patches: Patches) -> None:

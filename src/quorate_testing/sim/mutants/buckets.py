@@ -21,7 +21,7 @@ CALM: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
 _WHY: Final = "a bucket must change while clients use it, which half of the seeds do"
 
 
-@mutant("n, r and w of a bucket change without stages.", ("R", "Q", "D"), CALM, _WHY, (56, 57))
+@mutant("n, r and w of a bucket change without stages.", ("R", "Q", "D"), CALM, _WHY)
 def quorums_change_without_stages(patches: Patches) -> None:
     def with_buckets(present: Any, table: Any) -> Any:
         return ClusterMetadata(replace(present.ring, version=present.ring.version + 1), table)
@@ -35,7 +35,6 @@ def quorums_change_without_stages(patches: Patches) -> None:
     ("R", "Q", "D"),
     SimOptions(seconds=20, faults=(PROPERTIES, "isolate", "partition", "slow link", "kill")),
     "a replica must miss a write while the bucket changes",
-    (57,),
 )
 def replicas_that_stay_are_not_filled(patches: Patches) -> None:
     def unfilled(pair: Any, whole: Any, spared: Any, quorums: Any) -> Any:
@@ -49,7 +48,6 @@ def replicas_that_stay_are_not_filled(patches: Patches) -> None:
     ("R", "Q"),
     SimOptions(seconds=20, faults=(PROPERTIES, "isolate", "partition", "slow link", "slow node")),
     "a replica must miss a write while the bucket changes",
-    (57,),
 )
 def writes_go_by_the_w_before(patches: Patches) -> None:
     def init(self: Any, properties: Any, quorum: Any, read: Any, placements: Any) -> None:
@@ -65,7 +63,6 @@ def writes_go_by_the_w_before(patches: Patches) -> None:
     ("P",),
     SimOptions(seconds=20, faults=(MEMBERSHIP, PROPERTIES)),
     "the cluster must start as one node and grow",
-    (58,),
 )
 def joins_bring_no_copies(patches: Patches) -> None:
     patches.replace(succession, "copies_for", lambda hosts: 1)
@@ -76,7 +73,6 @@ def joins_bring_no_copies(patches: Patches) -> None:
     ("D",),
     CALM,
     _WHY,
-    (57,),
 )
 def nodes_never_keep_siblings_again(patches: Patches) -> None:
     def take_over(self: Any, metadata: Any) -> None:
@@ -95,7 +91,6 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
     ("D",),
     CALM,
     "a bucket must change while a hint waits",
-    (57,),
     "the replica must get later values and the bucket must change while a hint waits; a regression test covers it",
 )
 def hints_go_by_what_the_bucket_was(patches: Patches) -> None:

@@ -28,7 +28,6 @@ from quorate_testing.sim.options import SimOptions
     ("dot", "D"),
     SimOptions(seconds=20, faults=("wipe", "power")),
     "few faults lose data",
-    (1, 2),
 )
 def dots_are_reused_after_data_loss(patches: Patches) -> None:
     patches.replace(Epochs, "mint", lambda self: make_actor(self._counter._member, 1))
@@ -39,7 +38,6 @@ def dots_are_reused_after_data_loss(patches: Patches) -> None:
     ("dot", "D"),
     SimOptions(seconds=40, durability="os", faults=("power",)),
     "few faults cut the power, and with fsync nothing is lost",
-    (1, 2),
 )
 def no_floor_after_a_lost_machine(patches: Patches) -> None:
     def init(self: Any, **parts: Any) -> None:
@@ -49,7 +47,7 @@ def no_floor_after_a_lost_machine(patches: Patches) -> None:
     genuine = patches.replace(Epochs, "__init__", init)
 
 
-@mutant("A merge keeps only one of several concurrent siblings.", ("D",), hard_cases=(8,))
+@mutant("A merge keeps only one of several concurrent siblings.", ("D",))
 def sync_drops_a_sibling(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         merged: Record = genuine(left, right)
@@ -58,7 +56,7 @@ def sync_drops_a_sibling(patches: Patches) -> None:
     genuine = patches.replace(records, "sync", sync)
 
 
-@mutant("A merge keeps values that one of the records has overwritten.", ("record", "Z"), hard_cases=(8,))
+@mutant("A merge keeps values that one of the records has overwritten.", ("record", "Z"))
 def sync_keeps_what_was_overwritten(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         kept = {sibling.dot: sibling for sibling in left.siblings + right.siblings}
@@ -67,7 +65,7 @@ def sync_keeps_what_was_overwritten(patches: Patches) -> None:
     patches.replace(records, "sync", sync)
 
 
-@mutant("A put does not replace what its context covers.", ("record", "Z"), hard_cases=(6,))
+@mutant("A put does not replace what its context covers.", ("record", "Z"))
 def the_context_is_ignored(patches: Patches) -> None:
     def update(record: Any, context: Any, *rest: Any) -> Any:
         return genuine(record, type(context)({}, context.time), *rest)
@@ -78,7 +76,6 @@ def the_context_is_ignored(patches: Patches) -> None:
 @mutant(
     "A write that a store has already executed is executed again.",
     ("Z", "D", "F"),
-    hard_cases=(5,),
     unseen_because="readers see only one of the two, so the checks cannot distinguish it from a normal write",
 )
 def a_repeated_operation_is_done_twice(patches: Patches) -> None:
@@ -88,7 +85,6 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
 @mutant(
     "One attempt at a write stays although another was replaced.",
     ("O",),
-    hard_cases=(38,),
     unseen_because="a node must be cut off between storing a retried write and sending it; a scenario covers it",
 )
 def no_attempt_ends_with_another(patches: Patches) -> None:
@@ -96,7 +92,7 @@ def no_attempt_ends_with_another(patches: Patches) -> None:
     patches.replace(new_versions, "latest_of", lambda ended: ())
 
 
-@mutant("Changing a lifetime writes the value again.", ("Z",), hard_cases=(40,))
+@mutant("Changing a lifetime writes the value again.", ("Z",))
 def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
     def change_lifetime(self: Any, request: LifetimeRequest, reply: Any) -> None:
         def on_read(result: Any) -> None:
@@ -113,7 +109,7 @@ def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
     patches.replace(Coordinator, "change_lifetime", change_lifetime)
 
 
-@mutant("Of two lifetimes of a value, the shorter one wins.", ("life",), hard_cases=(40,))
+@mutant("Of two lifetimes of a value, the shorter one wins.", ("life",))
 def the_earlier_lifetime_counts(patches: Patches) -> None:
     patches.replace(dotted_version_vectors, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
@@ -145,7 +141,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
     genuine = patches.replace(NewVersions, "coordinate", coordinate)
 
 
-@mutant("Replicas do not report values that a put should have replaced.", ("O",), hard_cases=(37, 38))
+@mutant("Replicas do not report values that a put should have replaced.", ("O",))
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
     patches.replace(second_round, "beside", lambda own, record, last_write_wins, known: None)
 
@@ -153,7 +149,6 @@ def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
 @mutant(
     "The second round of a put also replaces later values.",
     ("D", "O"),
-    hard_cases=(37, 38),
     unseen_because="a clock must be ahead, and the put must use a node that missed the last one; a scenario covers it",
 )
 def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
@@ -165,7 +160,7 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
     patches.replace(NewVersions, "_second_round", again)
 
 
-@mutant("The context of a put covers siblings that its writer has not seen.", ("D",), hard_cases=(39,))
+@mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     def context_after(record: Record, seen: Any, own: Any, key_hash: int) -> Any:
         return dotted_version_vectors.context_of(record, key_hash)
@@ -173,6 +168,6 @@ def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     patches.replace(new_versions, "context_after", context_after)
 
 
-@mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"), hard_cases=(39,))
+@mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"))
 def an_actor_has_several_siblings(patches: Patches) -> None:
     patches.replace(new_versions, "unobstructed", lambda marker, record, seen: marker)

@@ -23,7 +23,7 @@ _DAYS = SimOptions(seconds=30, faults=(DAYS,))
 _WHY = "tombstones are removed only after days"
 
 
-@mutant("Merges drop tombstones.", ("D",), hard_cases=(3, 10))
+@mutant("Merges drop tombstones.", ("D",))
 def sync_forgets_tombstones(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         return _without_tombstones(genuine(left, right))
@@ -42,7 +42,6 @@ def sync_forgets_tombstones(patches: Patches) -> None:
         faults=("partition", "one way", "bridge", "ring", "isolate", "loss"),
     ),
     "a read must find a replica without the delete before hints or exchanges do",
-    (3, 10),
     unseen_because="a hint or an exchange nearly always delivers the delete first; a scenario covers it",
 )
 def read_repair_drops_tombstones(patches: Patches) -> None:
@@ -58,14 +57,13 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
     ("G", "Z"),
     _DAYS,
     _WHY,
-    (15, 22, 23),
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(tombstone_collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
     stop_comparing(patches)  # So that what differs does so for long enough to be met.
 
 
-@mutant("Tombstones are removed after half of `grace`.", ("G",), _DAYS, _WHY, (15, 22))
+@mutant("Tombstones are removed after half of `grace`.", ("G",), _DAYS, _WHY)
 def collection_before_grace_is_over(patches: Patches) -> None:
     def horizon_ms(self: Any) -> int:
         return int(self._ports.clock.wall_ms() - self._ports.options.grace_ms // 2)
@@ -73,7 +71,7 @@ def collection_before_grace_is_over(patches: Patches) -> None:
     patches.replace(TombstoneCollector, "horizon_ms", horizon_ms)
 
 
-@mutant("A key is removed with its old tombstone, even if it was written again.", ("G", "D"), _DAYS, _WHY, (23,))
+@mutant("A key is removed with its old tombstone, even if it was written again.", ("G", "D"), _DAYS, _WHY)
 def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     def read(self: Any, key: bytes, digest: int) -> Record | None:
         stored = self._storage.records.read(key)
@@ -87,7 +85,7 @@ def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     patches.replace(tombstone_collector, "collected", lambda record, horizon_ms: None)
 
 
-@mutant("Tombstones are removed without asking unreachable members.", ("G", "Z"), _DAYS, _WHY, (22, 48))
+@mutant("Tombstones are removed without asking unreachable members.", ("G", "Z"), _DAYS, _WHY)
 def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
         return [member for member in genuine(self) if self._peers.usable(member)]
@@ -100,7 +98,6 @@ def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     ("G", "Z"),
     SimOptions(seconds=90, faults=(DAYS, SET_BACK)),
     "the others must remove tombstones between the snapshot and its restoration",
-    (16, 49),
     unseen_because="few seeds remove tombstones between the snapshot and its restoration; a scenario covers it",
 )
 def a_store_that_was_set_back_keeps_all(patches: Patches) -> None:

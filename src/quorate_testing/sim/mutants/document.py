@@ -17,7 +17,6 @@ class MutantFound(msgspec.Struct, frozen=True):
     name: str
     bug: str
     checks: tuple[str, ...]
-    hard_cases: tuple[int, ...]
     why_these: str
     """Why it was not hunted with the plain swarm; empty if it was."""
     options: SimOptions
@@ -44,7 +43,6 @@ def found(mutant: Mutant, hunts: Sequence[Hunt]) -> MutantFound:
         name=mutant.name,
         bug=mutant.bug,
         checks=mutant.checks,
-        hard_cases=mutant.hard_cases,
         why_these=mutant.why_these,
         options=mutant.options,
         unseen_because=mutant.unseen_because,

@@ -14,7 +14,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 
 
-@mutant("A hint is deleted when it is sent, before the replica has it.", ("hint", "D"), hard_cases=(14, 15))
+@mutant("A hint is deleted when it is sent, before the replica has it.", ("hint", "D"))
 def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
     def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         self._storage.hints.remove_if_unchanged(stored_key, stored)
@@ -23,7 +23,7 @@ def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
 
-@mutant("A hint that was refused or not answered counts as delivered.", ("hint", "D"), hard_cases=(15,))
+@mutant("A hint that was refused or not answered counts as delivered.", ("hint", "D"))
 def a_failed_delivery_counts_as_success(patches: Patches) -> None:
     def settled(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
         genuine(self, home, delivery, stored_key, stored, gone=True)
@@ -36,7 +36,6 @@ def a_failed_delivery_counts_as_success(patches: Patches) -> None:
     ("hint", "D"),
     SimOptions(seconds=20, clients=12, keys=3, cold_keys=0, faults=("isolate", "kill", "partition", ONE_DOWN)),
     "the key must be written again during the delivery",
-    (14,),
 )
 def a_hint_is_removed_although_it_has_changed(patches: Patches) -> None:
     def remove(self: Any, stored_key: bytes, stored: bytes) -> bool:
@@ -46,7 +45,7 @@ def a_hint_is_removed_although_it_has_changed(patches: Patches) -> None:
     genuine = patches.replace(HintStore, "remove_if_unchanged", remove)
 
 
-@mutant("A restarted node ignores its hints.", ("hint",), hard_cases=(9,))
+@mutant("A restarted node ignores its hints.", ("hint",))
 def hints_are_forgotten_at_a_restart(patches: Patches) -> None:
     def init(self: Any, **parts: Any) -> None:
         genuine(self, **parts)
@@ -55,12 +54,12 @@ def hints_are_forgotten_at_a_restart(patches: Patches) -> None:
     genuine = patches.replace(HintStore, "__init__", init)
 
 
-@mutant("Hints are delivered only when a replica connects.", ("hint",), hard_cases=(9,))
+@mutant("Hints are delivered only when a replica connects.", ("hint",))
 def hints_wait_for_a_connection(patches: Patches) -> None:
     patches.replace(Handoff, "start", lambda self: None)
 
 
-@mutant("A fallback counts towards w, but is sent nothing.", ("W",), hard_cases=(14,))
+@mutant("A fallback counts towards w, but is sent nothing.", ("W",))
 def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
     patches.replace(PutOperation, "_send_hinted", lambda self, member, home: self.on_acknowledged(member))
 
@@ -75,7 +74,6 @@ def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> N
     ("hint", "D"),
     SimOptions(seconds=30, faults=(DAYS, "isolate", "kill")),
     "a replica must be away for hours",
-    (46, 47),
 )
 def hints_expire(patches: Patches) -> None:
     def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
@@ -92,7 +90,6 @@ def hints_expire(patches: Patches) -> None:
     ("hint", "plan"),
     SimOptions(seconds=20, faults=("membership", "kill", "power", "wipe", "partition", "isolate", "pause", "restart")),
     "replicas leave only when members change",
-    (14,),
 )
 def hints_wait_for_homes_that_are_gone(patches: Patches) -> None:
     patches.replace(Handoff, "_targets", lambda self, home, stored_key, redirected: [home])

@@ -1,7 +1,8 @@
 """Planted bugs in how a store finds out that it is not the latest state of itself.
 
 That a copy is refused which runs beside its original is a matter of connections, which are not simulated:
-`tests/integration/test_peer_rivals.py` and the test of hard case 55 run real processes.
+`tests/integration/test_peer_rivals.py` and `tests/regressions/test_copy_started_beside_its_original.py` run real
+processes.
 """
 
 from __future__ import annotations
@@ -31,7 +32,6 @@ def trust_markers(patches: Patches) -> None:
     ("dot", "D"),
     SimOptions(seconds=20, faults=(SET_BACK,)),
     _WHY,
-    (51,),
 )
 def a_store_that_was_set_back_trusts_its_markers(patches: Patches) -> None:
     trust_markers(patches)
@@ -42,7 +42,6 @@ def a_store_that_was_set_back_trusts_its_markers(patches: Patches) -> None:
     ("dot", "D"),
     SimOptions(seconds=20, faults=(ALL_SET_BACK,)),
     _WHY,
-    (52,),
 )
 def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
     trust_markers(patches)
@@ -53,7 +52,6 @@ def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
     ("dot", "D"),
     SimOptions(seconds=20, faults=(SET_BACK,)),
     _WHY,
-    (16, 51),
 )
 def the_members_memory_counts_for_nothing(patches: Patches) -> None:
     patches.replace(known_incarnations, "judge", lambda own, peer, incarnation, greeting, sent: Verdict.FINE)
@@ -62,7 +60,6 @@ def the_members_memory_counts_for_nothing(patches: Patches) -> None:
 @mutant(
     "A member that was restored from a snapshot votes as if it remembered its earlier votes.",
     ("ring", "plan", "M"),
-    hard_cases=(53,),
     unseen_because="a disk must be restored between two decisions, while the other voter is away",
 )
 def a_voter_that_was_set_back_votes(patches: Patches) -> None:
@@ -72,8 +69,7 @@ def a_voter_that_was_set_back_votes(patches: Patches) -> None:
 @mutant(
     "Founding members that lost their disks start a new cluster.",
     ("D", "R"),
-    hard_cases=(58,),
-    unseen_because="no fault wipes all founding members; the test of hard case 58 covers it",
+    unseen_because="no fault wipes all founding members; a regression test covers it",
 )
 def refilled_founders_begin_anew(patches: Patches) -> None:
     patches.replace(RingChain, "wiped", False)
@@ -84,7 +80,6 @@ def refilled_founders_begin_anew(patches: Patches) -> None:
     ("fence",),
     SimOptions(seconds=20, faults=(DETACHED,)),
     "few faults detach a volume",
-    (61,),
 )
 def a_missing_directory_goes_unnoticed(patches: Patches) -> None:
     def free_fraction(self: Any) -> float:

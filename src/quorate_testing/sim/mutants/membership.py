@@ -29,13 +29,11 @@ ROUGH: Final = SimOptions(
 LAGGING: Final = SimOptions(
     seconds=30, faults=(MEMBERSHIP, "isolate", "partition", "one way", "slow link", "slow node", "flap", "pause")
 )
-_UNSEEN: Final = (
-    "nodes learn of a new ring within milliseconds; the tests of hard cases 11 and 12 delay that, and find it"
-)
+_UNSEEN: Final = "nodes learn of a new ring within milliseconds; regression tests delay that, and find it"
 _WHY: Final = "members must change, which few seeds do by default"
 
 
-@mutant("Reads move to new members before these are filled.", ("Q", "R", "D"), CALM, _WHY, (11, 12))
+@mutant("Reads move to new members before these are filled.", ("Q", "R", "D"), CALM, _WHY)
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
     def may_advance(placements: Any, confirmed: Any, filled: Any, quorums: Any, down: Any = ()) -> Any:
         began = placements.transition.began
@@ -50,14 +48,13 @@ def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
     ("Q", "R", "D", "W"),
     LAGGING,
     "a replica must miss the new ring while others continue",
-    (11, 12),
     _UNSEEN,
 )
 def stages_do_not_wait_for_confirmations(patches: Patches) -> None:
     patches.replace(advance, "_unconfirmed", lambda placements, confirmed, quorums: None)
 
 
-@mutant("A new member serves reads before it is filled.", ("Q", "R", "D"), CALM, _WHY, (11,))
+@mutant("A new member serves reads before it is filled.", ("Q", "R", "D"), CALM, _WHY)
 def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
         genuine(self)
@@ -71,7 +68,6 @@ def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     ("Q", "R", "W", "D", "stray"),
     LAGGING,
     "a coordinator must miss a new ring while its requests arrive",
-    (11, 12),
     _UNSEEN,
 )
 def the_ring_version_is_ignored(patches: Patches) -> None:
@@ -83,7 +79,6 @@ def the_ring_version_is_ignored(patches: Patches) -> None:
     ("Q", "R", "W", "D", "stray"),
     LAGGING,
     "a coordinator must miss two new rings while its requests arrive",
-    (11, 12),
     _UNSEEN,
 )
 def neither_ring_versions_nor_confirmations(patches: Patches) -> None:
@@ -117,7 +112,6 @@ def ignore_ring_versions(patches: Patches) -> None:
     ("ring",),
     SimOptions(seconds=20, faults=(MEMBERSHIP, "power")),
     "the power must fail while a ring is written",
-    (19,),
 )
 def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
     def make_durable(self: Any, held: Any, then: Any, failed: Any = None) -> None:
@@ -136,7 +130,6 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
     ("stray", "W", "D", "R", "G"),
     CALM,
     _WHY,
-    (11,),
 )
 def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
@@ -158,7 +151,6 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
     ("stray", "D", "W"),
     ROUGH,
     _WHY,
-    (10, 11),
 )
 def the_source_deletes_without_handing_over(patches: Patches) -> None:
     async def ask_holders(self: Any, homes: Any, batch: Any, version: int) -> None:
@@ -168,7 +160,7 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
     patches.replace(Sweep, "_ask_holders", ask_holders)
 
 
-@mutant("A member that is no longer a replica keeps its records forever.", ("C",), CALM, _WHY, (10,))
+@mutant("A member that is no longer a replica keeps its records forever.", ("C",), CALM, _WHY)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
     patches.replace(Sweep, "_drops", lambda self, key: False)
 

@@ -40,7 +40,7 @@ def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     genuine = patches.replace(far_copies._PassedOn, "__init__", init)
 
 
-@mutant("Hints for another region expire if it stays away.", ("hint", "D"), _CUT, _WHY, (46,))
+@mutant("Hints for another region expire if it stays away.", ("hint", "D"), _CUT, _WHY)
 def hints_for_other_regions_expire(patches: Patches) -> None:
     def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         if delivery.redirected and self._view.region_of[home] != self._view.region:
@@ -51,7 +51,7 @@ def hints_for_other_regions_expire(patches: Patches) -> None:
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
 
-@mutant("A tombstone is removed when the members of one region have confirmed it.", ("G", "Z"), _DAYS, _WHY, (22, 23))
+@mutant("A tombstone is removed when the members of one region have confirmed it.", ("G", "Z"), _DAYS, _WHY)
 def one_region_confirms_a_collection(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
         view = self._view
@@ -65,7 +65,6 @@ def one_region_confirms_a_collection(patches: Patches) -> None:
     ("C", "D"),
     SimOptions(seconds=20, regions=2, faults=(REGION_DOWN, "kill", "power", "loss")),
     "a coordinator must die before another region has its writes",
-    (10,),
 )
 def regions_are_not_compared(patches: Patches) -> None:
     def init(self: Any, *arguments: Any) -> None:

@@ -39,7 +39,7 @@ def a_replica_accepts_below_its_promise(patches: Patches) -> None:
     patches.replace(RegisterStore, "promised", lambda self, key, held: held.ballot)
 
 
-@mutant("A restarted replica forgets its promises on registers.", CHECKS, KILLED, WHY, (), RARE)
+@mutant("A restarted replica forgets its promises on registers.", CHECKS, KILLED, WHY, RARE)
 def promises_on_registers_are_forgotten_at_a_restart(patches: Patches) -> None:
     def load(self: Any, *arguments: Any) -> None:
         genuine(self, *arguments)
@@ -48,7 +48,7 @@ def promises_on_registers_are_forgotten_at_a_restart(patches: Patches) -> None:
     genuine = patches.replace(Promises, "__init__", load)
 
 
-@mutant("A copy that came by repair counts as a vote.", CHECKS, CUT, WHY, (), RARE)
+@mutant("A copy that came by repair counts as a vote.", CHECKS, CUT, WHY, RARE)
 def a_repaired_copy_counts_as_a_vote(patches: Patches) -> None:
     patches.replace(RegisterStore, "votes", lambda self, key, held: not self.abstains(key))
 
@@ -101,7 +101,7 @@ def a_replica_without_memory_votes(patches: Patches) -> None:
     patches.replace(RegisterVotes, "abstains", lambda self, key: False)
 
 
-@mutant("While members change, a majority of the replicas before is enough.", CHECKS, CHANGING, WHY, (), RARE)
+@mutant("While members change, a majority of the replicas before is enough.", CHECKS, CHANGING, WHY, RARE)
 def only_one_side_decides(patches: Patches) -> None:
     def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
         return bool(genuine(sides[:1], members))
@@ -110,7 +110,7 @@ def only_one_side_decides(patches: Patches) -> None:
     patches.replace(proposer, "is_majority", is_majority)
 
 
-@mutant("A round goes on, and its votes count, after the ring has changed.", CHECKS, CHANGING, WHY, (), RARE)
+@mutant("A round goes on, and its votes count, after the ring has changed.", CHECKS, CHANGING, WHY, RARE)
 def rounds_outlive_their_ring(patches: Patches) -> None:
     def goes_on(self: Any) -> bool:
         ballot = self._held.ballot

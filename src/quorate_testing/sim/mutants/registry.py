@@ -50,13 +50,11 @@ class Mutant(msgspec.Struct, frozen=True):
     bug: str
     """What the code does wrong, in one sentence."""
     checks: tuple[str, ...]
-    """Which checks may see it (`docs/simulation.md`); any other violation does not count as found."""
+    """Which checks may see it (`docs/evidence/testing.md`); any other violation does not count as found."""
     options: SimOptions
     """What it is hunted with."""
     why_these: str
     """Why not with the plain swarm; empty if it is."""
-    hard_cases: tuple[int, ...]
-    """Which hard cases it stands for."""
     unseen_because: str
     """Why no seed shows it: which other safeguard covers it, or what the checks excuse. It is not hunted then; where
     two safeguards cover for each other, another mutant switches off both. Empty for all others."""
@@ -72,7 +70,6 @@ def mutant(
     checks: tuple[str, ...],
     options: SimOptions = SHORT,
     why_these: str = "",
-    hard_cases: tuple[int, ...] = (),
     unseen_because: str = "",
 ) -> Callable[[Plant], Plant]:
     """Register the function below under its own name, with dashes. For the arguments see `Mutant`."""
@@ -81,7 +78,7 @@ def mutant(
         name = plant.__name__.replace("_", "-")
         assert name not in _mutants, f"two mutants are called {name}"
         assert checks and (why_these or options in (PLAIN, SHORT)), f"{name}: say what sees it, and why these options"
-        _mutants[name] = Mutant(name, bug, checks, options, why_these, hard_cases, unseen_because, plant)
+        _mutants[name] = Mutant(name, bug, checks, options, why_these, unseen_because, plant)
         return plant
 
     return register

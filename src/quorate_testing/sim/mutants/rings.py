@@ -36,7 +36,6 @@ _WHY: Final = "two proposals must run at the same time, and one must be interrup
     ("ring", "plan"),
     RIVALS,
     _WHY,
-    (16, 19),
     _UNSEEN,
 )
 def a_voter_forgets_at_a_restart(patches: Patches) -> None:
@@ -52,14 +51,13 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
     ("ring", "plan"),
     RIVALS,
     _WHY,
-    (),
     _MODELLED,
 )
 def a_proposer_ignores_earlier_votes(patches: Patches) -> None:
     patches.replace(ring_proposer, "chosen", lambda promises, own: own)
 
 
-@mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, (19,), _MODELLED)
+@mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, _MODELLED)
 def a_voter_does_not_note_its_vote(patches: Patches) -> None:
     def on_accept(self: Any, sender: int, message: Any) -> Any:
         reply = genuine(self, sender, message)
@@ -95,7 +93,6 @@ def half_of_the_voters_decide(patches: Patches) -> None:
     ("ring", "plan", "Q", "R", "D"),
     SimOptions(seconds=40, clients=1, faults=(MEMBERSHIP, "wipe", "kill", "isolate", "partition", "pause")),
     "a disk must be lost during a decision",
-    (16, 19),
     _UNSEEN,
 )
 def a_voter_without_memory_votes(patches: Patches) -> None:

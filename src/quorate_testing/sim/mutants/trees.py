@@ -21,7 +21,7 @@ def stop_comparing(patches: Patches) -> None:
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 
 
-@mutant("Replicas are never compared in the background.", ("C",), hard_cases=(28,))
+@mutant("Replicas are never compared in the background.", ("C",))
 def replicas_never_compare(patches: Patches) -> None:
     stop_comparing(patches)
 
@@ -31,7 +31,6 @@ def replicas_never_compare(patches: Patches) -> None:
     ("C", "Q", "R", "D"),
     SimOptions(seconds=20, faults=(MEMBERSHIP,)),
     "only a new member shows it quickly; hints make other replicas equal",
-    (28,),
 )
 def an_exchange_moves_nothing(patches: Patches) -> None:
     async def move(self: Any, *what: Any) -> None:
@@ -44,7 +43,6 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
 @mutant(
     "Exchanges transfer records in one direction only.",
     ("C", "G"),
-    hard_cases=(28,),
 )
 def exchanges_go_one_way(patches: Patches) -> None:
     async def give(self: Any, *rest: Any) -> None:
@@ -80,7 +78,6 @@ def trees_do_not_hear_of_removals(patches: Patches) -> None:
     ("T",),
     SimOptions(seconds=20, faults=("kill", "power")),
     "trees are rebuilt only after unclean stops",
-    (28,),
 )
 def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     def update(self: Any, key: bytes, delta: int) -> None:
@@ -94,7 +91,6 @@ def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     ("T",),
     SimOptions(seconds=20, faults=("kill", "restart")),
     "an unclean stop must follow a clean one",
-    (28,),
 )
 def trees_on_the_disk_are_always_believed(patches: Patches) -> None:
     def start(self: Any) -> None:

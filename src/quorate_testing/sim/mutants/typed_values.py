@@ -67,6 +67,6 @@ def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     patches.replace(replica, "told", told)
 
 
-@mutant("An increment whose answer was lost is handed to another node.", ("cells",), TYPED, FEW, (5,))
+@mutant("An increment whose answer was lost is handed to another node.", ("cells",), TYPED, FEW)
 def an_increment_is_handed_to_two_nodes(patches: Patches) -> None:
     patches.replace(ForwardOperation, "_may_be_repeated", lambda self: True)

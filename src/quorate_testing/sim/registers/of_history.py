@@ -4,7 +4,7 @@ This is measured and not demanded. Quorate promises convergence, causality and w
 registers, for two reasons. A strict read may see a write that is not acknowledged yet on one replica, and the next one
 miss it on two others (SOSP 2007, §4.5, has no second phase of a read; ABD registers do). And last-write-wins orders
 puts without a context by the clocks of their coordinators, so one that is behind loses an acknowledged put to an
-earlier one (hard case 29), without any fault; on keys that are blindly overwritten all the time, sooner or later.
+earlier one, without any fault; on keys that are blindly overwritten all the time, sooner or later.
 What the figure is good for: a change of the code that makes it fall deserves a look.
 
 A key is taken as a register if that can be said of it at all:

@@ -1,0 +1,219 @@
+"""A signal handler interrupted a call, and the client hung forever.
+
+Task queues end work that takes too long with an exception out of a signal handler, and so
+does Ctrl-C; it may come between any two instructions. What a call had taken then (a permit, a connection, a place in
+the order of replies) was never given back, or in a state in which the next call got the reply of this one.
+
+So these tests interrupt a call before every single instruction of the client, one after the other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from types import CodeType, FrameType
+from typing import Any
+
+import pytest
+import uvloop
+
+import quorate
+import quorate.aio
+from tests.unit.client_fakes import HANG, FakeCluster
+
+
+class Interrupted(BaseException):
+    """What a signal handler raises; nothing may catch it by accident."""
+
+
+def interrupted(
+    call: Callable[[], Any], instruction: int, concerns: Callable[[CodeType], bool], error: type[BaseException]
+) -> bool:
+    """Make `call`, and raise `error` in place of its instruction of that number; False if it has not so many.
+
+    Counted are the instructions of functions that `concerns` says yes to.
+    """
+    left = instruction
+
+    def trace(frame: FrameType, event: str, _: Any) -> Any:
+        nonlocal left
+        if event == "call":
+            if not concerns(frame.f_code):
+                return None
+            frame.f_trace_opcodes = True
+        elif event == "opcode":
+            left -= 1
+            if left < 0:
+                sys.settrace(None)
+                raise error
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        call()
+    except error:
+        pass
+    finally:
+        sys.settrace(before)
+    return left < 0
+
+
+def in_the_client(code: CodeType) -> bool:
+    if code.co_name == "_remove":
+        return False  # Called when an object dies, where Python lets nothing through.
+    if code.co_qualname == "Thread.start":
+        return False  # Python runs no signal handler between the end of its `with` and the release of that lock.
+    names = ("/quorate/client/", "/socket.py", "/weakref.py", "/_weakrefset.py", "/queue.py", "/threading.py")
+    return any(name in code.co_filename for name in names)
+
+
+@pytest.mark.parametrize("connected", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
+    with FakeCluster(2) as cluster, quorate.connect(cluster.seeds, timeout_ms=10_000) as db:
+        bucket = db.bucket("b")
+        bucket.put("a", "a")
+        bucket.put("b", "b")
+        nodes = db._calls._session.router.nodes.values()
+        for call in (lambda: bucket.get("a"), lambda: bucket.put("c", "c"), lambda: next(bucket.keys())):
+            instruction = 0
+            while interrupted(call, instruction, in_the_client, Interrupted):
+                assert bucket.get("b").value == "b"
+                assert bucket.get("a").value == "a"
+                instruction += 1
+                if not connected:
+                    for node in nodes:
+                        node.close()
+                        node._closed = False
+            assert instruction > 100
+            assert sum(len(node._sockets) for node in nodes) <= 2, "no connection is left over"
+
+
+def test_connecting_may_be_interrupted_anywhere() -> None:
+    with FakeCluster(1) as cluster:
+        instruction = 0
+        while interrupted(lambda: quorate.connect(cluster.seeds).close(), instruction, in_the_client, Interrupted):
+            instruction += 7
+        assert instruction > 100
+        gc.collect()
+        for thread in threading.enumerate():
+            if thread.name == "quorate-client" and thread.is_alive():  # Not one that was interrupted as it started.
+                thread.join(10)
+                assert not thread.is_alive()
+
+
+def test_a_call_that_waits_for_its_reply_may_be_interrupted_and_the_handler_may_call_as_well() -> None:
+    main = threading.get_ident()
+    found: list[Any] = []
+
+    def handler(*_: object) -> None:
+        found.append(bucket.get("b").value)
+        raise Interrupted
+
+    def script(arguments: list[bytes]) -> object:
+        if b"b:slow" not in arguments:
+            return None
+        signal.pthread_kill(main, signal.SIGUSR1)
+        return HANG
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with FakeCluster(1) as cluster, quorate.connect(cluster.seeds, timeout_ms=60_000) as db:
+            cluster.nodes[0].script = script
+            bucket = db.bucket("b")
+            bucket.put("b", "b")
+            for _ in range(50):
+                with pytest.raises(Interrupted):
+                    bucket.get("slow")
+            assert found == ["b"] * 50
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+async def _each_has_its_own(bucket: Any) -> None:
+    async with asyncio.timeout(10):
+        found = await asyncio.gather(*(bucket.get(key) for key in "abc"))
+    assert [one.value for one in found] == ["a", "b", "c"]
+
+
+@pytest.mark.sources
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("error", [Interrupted, pytest.param(KeyboardInterrupt, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: type[BaseException]) -> None:
+    """`KeyboardInterrupt` ends the loop, which then runs again, as in a notebook; other errors do not."""
+    loop = new_loop()
+    loop.set_exception_handler(lambda *_: None)
+
+    def concerns(code: CodeType) -> bool:
+        reads_and_writes = code.co_name in ("_read_ready__data_received", "write")
+        return "/quorate/client/" in code.co_filename or reads_and_writes
+
+    async def connect() -> Any:
+        return await quorate.aio.connect(cluster.seeds, timeout_ms=60_000)
+
+    async def call() -> None:
+        async with asyncio.timeout(10):
+            await asyncio.gather(bucket.get("a"), bucket.get("b"), return_exceptions=True)
+
+    with FakeCluster(2) as cluster:
+        cluster.values = {f"b:{key}".encode(): (key.encode(), "text/plain", 0) for key in "abc"}
+        db = loop.run_until_complete(connect())
+        bucket = db.bucket("b")
+        instruction = 0
+        while interrupted(lambda: loop.run_until_complete(call()), instruction, concerns, error):
+            loop.run_until_complete(_each_has_its_own(bucket))
+            instruction += 3
+        assert instruction > 100
+        traffic = db._calls._session.traffic
+        traffic.check(0.0)  # As the housekeeping does every second.
+        assert traffic.in_flight == 0
+        loop.run_until_complete(db.close())
+    loop.close()
+
+
+def test_a_task_may_be_cancelled_at_any_time() -> None:
+    async def main(cluster: FakeCluster) -> None:
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=60_000) as db:
+            bucket = db.bucket("b")
+            for key in "abc":
+                await bucket.put(key, key)
+            for reconnects in (False, True):
+                turns, ended = 0, 0
+                while ended < 10:  # Ten times in a row it was done before it was cancelled.
+                    if reconnects:
+                        for node in cluster.nodes:
+                            for session in node.sessions:
+                                cluster.loop.call_soon_threadsafe(session.abort)
+                    task = asyncio.create_task(bucket.update("a", lambda value: value))
+                    for _ in range(turns):
+                        await asyncio.sleep(0)
+                    ended = 0 if task.cancel() else ended + 1
+                    await asyncio.wait([task])
+                    await _each_has_its_own(bucket)
+                    turns += 1
+            assert db._calls._session.traffic.in_flight == 0
+
+    with FakeCluster(2) as cluster:
+        asyncio.run(main(cluster))
+
+
+def test_a_listing_may_be_left_half_way() -> None:
+    async def main(cluster: FakeCluster) -> None:
+        async with quorate.aio.connect(cluster.seeds) as db:
+            for _ in range(50):
+                async for key in db.bucket("b").keys():
+                    assert key == "k0000"
+                    break
+            assert db._calls._session.traffic.in_flight == 0
+
+    with FakeCluster(2) as cluster:
+        cluster.values = {f"b:k{number:04}".encode(): (b"", "", 0) for number in range(3_000)}
+        with quorate.connect(cluster.seeds) as db:
+            for _ in range(50):
+                assert next(db.bucket("b").keys()) == "k0000"
+        asyncio.run(main(cluster))

@@ -1,0 +1,104 @@
+"""A resumed import put its rows back over values that clients had written since.
+
+An import that is interrupted repeats its last rows. The nodes recognised a repeated row
+only while its value was still there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.cli.cluster_access import BucketSink, ClusterAccess
+from quorate.cli.export_format import Value, write_line
+from quorate.cli.importer import Importer
+from quorate.cli.journal import Journal, Progress, fingerprint
+from quorate.cli.retry import Patience
+from quorate.cli.rows import open_rows
+from quorate.client.protocol import Command
+from quorate.core.errors import CallerError
+from quorate.core.record import Context
+from quorate.core.store import GetResult, PutResult
+from tests.unit.resp_session import Session
+from tests.unit.small_cluster import SmallCluster
+
+PLAIN = [b"changed", b"changed often", b"replaced without a context", b"deleted", b"untouched"]
+ROWS = {**{key: [b"imported"] for key in PLAIN}, b"resolved": [b"one", b"two", b"three"]}
+
+
+class Killed(Exception):
+    """The importer's process is killed here."""
+
+
+class Calls:
+    """Takes the importer's commands to one node after the other; is killed after `last` replies."""
+
+    def __init__(self, cluster: SmallCluster, last: int = 0) -> None:
+        self.cluster, self.last, self.count = cluster, last, 0
+        servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in nodes(cluster)]
+        self.sessions = [Session(server=server) for server in servers]
+
+    async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Any:
+        self.count += 1
+        session = self.sessions[self.count % len(self.sessions)]
+        session.connection.data_received(command.payload(1_000.0, self.cluster.world.now_ms))
+        self.cluster.world.run(20)
+        (reply,) = session.replies()
+        if not command.accepts(reply):
+            raise CallerError(str(reply))
+        if self.count == self.last:
+            raise Killed
+        return reply
+
+
+def nodes(cluster: SmallCluster) -> list[tuple[int, Any]]:
+    return sorted(cluster.nodes.items())
+
+
+def run_import(folder: Path, calls: Calls) -> Progress:
+    body = b"".join(write_line(key, [Value(value, "", 0) for value in values]) for key, values in ROWS.items())
+    wanted = Progress("b", None, fingerprint(io.BytesIO(body)), 0, 0)
+    journal = Journal.open(folder / "journal", folder / "rejects", wanted)
+    rows = open_rows(Path("f.jsonl"), io.BytesIO(body), None)
+    sink = BucketSink(cast(ClusterAccess, SimpleNamespace(calls=calls)), b"b")
+    asyncio.run(Importer(rows, sink, journal, Patience(), concurrency=1).run())
+    return journal.progress
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_what_clients_wrote_after_the_interruption_stays(tmp_path: Path, conflicts: str) -> None:
+    cluster = SmallCluster()
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
+    cluster.world.run(20)
+
+    def seen(key: bytes) -> Context:
+        got = cluster.get(2, key)
+        assert isinstance(got, GetResult) and got.siblings
+        return got.context
+
+    with pytest.raises(Killed):
+        run_import(tmp_path, Calls(cluster, last=sum(map(len, ROWS.values()))))
+    for key in (b"changed", b"changed often", b"resolved"):
+        assert isinstance(cluster.put(2, key, b"later", seen(key)), PutResult)
+    for number in range(40):
+        assert isinstance(cluster.put(1 + number % 3, b"changed often", b"%d" % number), PutResult)
+    assert isinstance(cluster.put(3, b"replaced without a context", b"later"), PutResult)
+    assert isinstance(cluster.delete(1, b"deleted", seen(b"deleted")), PutResult)
+
+    progress = run_import(tmp_path, Calls(cluster))
+
+    assert {key: cluster.values(1, key, r=3) for key in ROWS} == {
+        b"changed": [b"later"],
+        b"changed often": [b"39"],
+        b"replaced without a context": [b"later"],
+        b"deleted": [],
+        b"untouched": [b"imported"],
+        b"resolved": [b"later"],
+    }
+    assert (progress.imported, progress.rejected) == (len(ROWS), 0)
