@@ -13,9 +13,11 @@ import os
 import shutil
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
-from setuptools import Distribution, setup
+from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
@@ -26,18 +28,32 @@ from quorate._compiled import MODULES, PACKAGE_PATH, build_path  # noqa: E402 - 
 
 PACKED = "bdist_wheel" in sys.argv and os.environ.get("QUORATE_COMPILE") != "0" and build_path().exists()
 """Is this a wheel that contains the compiled modules?"""
+C_FLAGS = ["-O1", "-g0", "-w", "-fno-semantic-interposition", "-fvisibility=hidden"]
+"""For gcc and clang. The generated code mostly calls Python's C API, so -O3 compiles longer and runs no faster. The
+last two flags make calls between the modules direct."""
+JOBS_MAX = 16
+"""Bounds the memory that the compilers use together."""
 
 
-def extensions() -> list[object]:
+def jobs() -> int:
+    """How many C files are compiled at a time: one for each core that this process may use."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min(cores, JOBS_MAX)
+
+
+def extensions() -> list[Extension]:
     """The extension modules, if they are to be compiled now."""
     if "build_ext" not in sys.argv:
         return []
     from mypyc.build import mypycify  # noqa: PLC0415 - only there for the compiler
 
     paths = [str(SOURCES / name) for name in MODULES]
-    return list(
-        mypycify(["--config-file", "pyproject.toml", *paths], opt_level="3", debug_level="0", group_name="quorate")
+    found: list[Extension] = mypycify(
+        ["--config-file", "pyproject.toml", *paths], multi_file=True, group_name="quorate"
     )
+    for extension in found:
+        extension.extra_compile_args = C_FLAGS
+    return found
 
 
 class Package(Distribution):
@@ -47,11 +63,27 @@ class Package(Distribution):
 
 
 class BuildIntoFolder(build_ext):
-    """Puts the extensions into the folder of their build, not beside the sources."""
+    """Compiles on all cores, and puts the extensions into the folder of their build, not beside the sources."""
 
     def finalize_options(self) -> None:
         super().finalize_options()
         self.build_lib = str(Path(self.build_lib) / build_path().relative_to(PACKAGE_PATH.parent))
+        self.parallel = jobs()
+
+    def build_extensions(self) -> None:
+        # Python's own flags include -Wall, whose analyses of the generated code take minutes, even with -w.
+        self.compiler.compiler_so = [flag for flag in self.compiler.compiler_so if flag != "-Wall"]
+        compile_files = self.compiler.compile
+
+        # setuptools builds extensions in parallel, but not the files of one, and one extension has nearly all the code.
+        with ThreadPoolExecutor(jobs()) as pool:
+
+            def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
+                largest_first = sorted(sources, key=os.path.getsize, reverse=True)
+                return list(pool.map(lambda source: compile_files([source], **options)[0], largest_first))
+
+            self.compiler.compile = compile_in_parallel
+            super().build_extensions()
 
 
 class WithCompiledModules(build_py):
