@@ -6,6 +6,7 @@
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
 #   make check     what a change must pass: format, lint, types, and all tests, most of them compiled and as plain Python
 #   make format    format the code
+#   make docs      generate docs/reference/ and parts of deploy/ from the code
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
 #   make wheel     build packages in dist/: one with the compiled modules for this platform, one for all
 #   make bench     measure a running cluster
@@ -37,7 +38,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign check static format wheel bench sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign check static format docs wheel bench sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -111,6 +112,9 @@ check: static test-both
 format: $(TOOLS)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+
+docs: $(INSTALLED)
+	$(BIN)/python -m tools.reference
 
 PIP_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 

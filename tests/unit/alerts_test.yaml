@@ -1,5 +1,5 @@
-# Tests of docs/operations/alerts.yaml: promtool test rules tests/unit/alerts_test.yaml
-rule_files: [../../docs/operations/alerts.yaml]
+# Tests of deploy/alerts.yaml: promtool test rules tests/unit/alerts_test.yaml
+rule_files: [../../deploy/alerts.yaml]
 evaluation_interval: 1m
 
 tests:

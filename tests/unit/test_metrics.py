@@ -15,9 +15,8 @@ from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
 from quorate.adapters.metrics.series import SERIES
 from quorate.core.measures import BUCKETS, LatencyHistogram, Measures
-from tests import grafana_dashboard, metrics_page
 
-DOCS = Path(__file__).parents[2] / "docs"
+DEPLOY = Path(__file__).parents[2] / "deploy"
 PROCESS_SERIES = ("process_", "python_gc_")
 
 
@@ -122,13 +121,6 @@ def test_names_follow_the_conventions() -> None:
         assert not series.advice or series.advice.endswith("."), series.name
 
 
-@pytest.mark.parametrize(
-    ("path", "text"), [("metrics.md", metrics_page.page()), ("operations/grafana.json", grafana_dashboard.text())]
-)
-def test_what_is_made_of_the_tables_is_up_to_date(path: str, text: str) -> None:
-    assert (DOCS / path).read_text(encoding="utf-8") == text, f"make it anew: see the module that makes {path}"
-
-
 def test_the_grafana_dashboard_names_series_that_there_are() -> None:
     known = {series.name for series in SERIES} | {
         series.name + suffix
@@ -136,7 +128,7 @@ def test_the_grafana_dashboard_names_series_that_there_are() -> None:
         if series.kind == "histogram"
         for suffix in ("_bucket", "_sum", "_count")
     }
-    document = json.loads((DOCS / "operations/grafana.json").read_text(encoding="utf-8"))
+    document = json.loads((DEPLOY / "grafana.json").read_text(encoding="utf-8"))
     named = [
         name
         for panel in document["panels"]

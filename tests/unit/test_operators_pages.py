@@ -1,4 +1,4 @@
-"""docs/operations: what these pages are made of, and what they name, exists."""
+"""The operator's pages and the alert rules: generated files are current, and the metrics that they name exist."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from typing import Final
 
 import pytest
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from tools.reference import FILES, ROOT, configuration, grafana
 
 from quorate.adapters.metrics.series import SERIES
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from tests import configuration_page, grafana_dashboard
 
-OPERATIONS: Final = Path(__file__).parents[2] / "docs" / "operations"
-ALERTS: Final = OPERATIONS / "alerts.yaml"
+OPERATIONS: Final = ROOT / "docs" / "operations"
+ALERTS: Final = ROOT / "deploy" / "alerts.yaml"
 RUNBOOK: Final = OPERATIONS / "runbook.md"
 
 with_promtool: Final = pytest.mark.skipif(
@@ -26,25 +26,20 @@ with_promtool: Final = pytest.mark.skipif(
 )
 
 
-def test_the_configuration_reference_is_up_to_date() -> None:
-    page = configuration_page.PAGE.read_text(encoding="utf-8")
-    assert page == configuration_page.page(), "make it anew: see tests/configuration_page.py"
-
-
-def test_the_sample_configuration_is_up_to_date() -> None:
-    sample = configuration_page.SAMPLE.read_text(encoding="utf-8")
-    assert sample == configuration_page.sample(), "make it anew: see tests/configuration_page.py"
+@pytest.mark.parametrize("name", FILES)
+def test_generated_files_are_current(name: str) -> None:
+    assert (ROOT / name).read_text(encoding="utf-8") == FILES[name](), f"{name} is out of date: run `make docs`"
 
 
 def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: Path) -> None:
     file = tmp_path / "quorate.toml"
-    file.write_text(re.sub(r"^#(?=\w)", "", configuration_page.sample(), flags=re.MULTILINE))
+    file.write_text(re.sub(r"^#(?=\w)", "", configuration.sample(), flags=re.MULTILINE))
     assert load_configuration(file, {}) == NodeConfiguration(weight=1)
     assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - {"new_cluster"}
 
 
 def test_the_configuration_shown_is_accepted(tmp_path: Path) -> None:
-    (example,) = re.findall(r"^```toml\n(.*?)^```$", configuration_page.page(), re.MULTILINE | re.DOTALL)
+    (example,) = re.findall(r"^```toml\n(.*?)^```$", configuration.page(), re.MULTILINE | re.DOTALL)
     file = tmp_path / "quorate.toml"
     file.write_text(example)
     assert load_configuration(file, {}).data == "/var/lib/quorate"
@@ -79,7 +74,7 @@ def test_prometheus_takes_the_alert_rules(check: list[str]) -> None:
 
 @with_promtool
 def test_prometheus_takes_the_expressions_of_the_dashboard(tmp_path: Path) -> None:
-    expressions = [expression for _, _, panel in grafana_dashboard.PANELS for expression, _ in panel]
+    expressions = [expression for _, _, panel in grafana.PANELS for expression, _ in panel]
     rules = [
         {"record": f"panel:{number}", "expr": expression.replace("$__rate_interval", "1m")}
         for number, expression in enumerate(expressions)
@@ -90,7 +85,7 @@ def test_prometheus_takes_the_expressions_of_the_dashboard(tmp_path: Path) -> No
 
 
 def run_promtool(*arguments: str) -> None:
-    """Fails with what it says."""
+    """Fails with the output of promtool."""
     done = subprocess.run(
         ["promtool", *arguments], cwd=Path(__file__).parent, capture_output=True, text=True, check=False
     )

@@ -51,8 +51,8 @@ class _BackupGroup(click.Group):
 def backup_command() -> None:
     """Back up the cluster while it is running. `quorate restore` loads a backup into a cluster.
 
-    Every node writes its part to the folder DEST: on its own disk, or in one place that all nodes reach. Files that an
-    earlier backup in DEST has already are shared with it.
+    Every node writes its part to the folder DEST: on its own disk, or in one place that all nodes reach. Unchanged
+    files are shared with earlier backups in DEST.
     """
 
 
@@ -220,7 +220,7 @@ def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
 @folder_argument
 @json_option
 def list_command(folder: Path, as_json: bool) -> None:
-    """List the backups in DEST, as this machine sees it."""
+    """List the backups in the folder DEST on this machine."""
     documents = [_document(read_backup(folder, backup_id)) for backup_id in backup_ids(folder)]
     show_document(documents, as_json, _print_list)
 

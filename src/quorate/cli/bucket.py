@@ -31,15 +31,15 @@ NOTES = {
     "none": "Conditions, locks and scripts work now. Of keys that hold several siblings, only the latest is kept.",
 }
 
-defaults_option = click.option("--defaults", is_flag=True, help="The defaults of all buckets, not one bucket.")
+defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
 
 
 @click.group("bucket", epilog="\b\nExample:\n  quorate bucket set carts n=3 r=2 w=2 conflicts=siblings")
 def bucket_command() -> None:
     """Show and set the properties of buckets.
 
-    A bucket need not be created. Whatever was not set for it follows the cluster's defaults. These keep a copy on each
-    host, up to three: n=1 r=1 w=1 on one host, n=2 r=2 w=2 on two, n=3 r=2 w=2 on three or more.
+    You do not have to create a bucket. Properties that you have not set follow the cluster's defaults: n=1 r=1 w=1 on
+    one host, n=2 r=2 w=2 on two, and n=3 r=2 w=2 on three or more.
     """
 
 
@@ -80,20 +80,19 @@ def set_command(
 
     \b
     n=3                 replicas of each key
-    r=2  w=2            replicas that must answer a read, acknowledge a write
-                        (with n alone: more than half of n each)
-    conflicts=siblings  concurrent values are all kept; lww: only the one written last is;
+    r=2  w=2            replicas that must answer a read, or acknowledge a write
+                        (if you set only n: a majority of n)
+    conflicts=siblings  keep all concurrent values; lww: keep only the latest;
                         none: a majority of the replicas decides each write, for
                         conditions, locks and scripts (r, w and strict cannot be set)
     ttl=0               seconds until a value expires; 0: never
     durability=os       a write survives a killed process; fsync: a power cut too
-    strict=false        a fallback replaces a replica out of reach; true: never, so a write may fail
-    regions=eu,us       with several regions: those that store the bucket;
-                        w=each: a write waits for all of them (see docs/regions.md)
+    strict=false        a fallback replaces an unreachable replica; true: no fallbacks
+    regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
     NAME=default        follow the defaults again; with --defaults: the number of hosts
 
-    A new n, r or w takes effect when the replicas hold what it takes, so that no read misses an acknowledged write.
-    The command waits for that. Ctrl-C ends the waiting, not the change; `quorate transfers` shows how far it is.
+    A new n, r or w takes effect once the replicas have the data, so no read misses an acknowledged write. The command
+    waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
     """
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:

@@ -29,10 +29,10 @@ from quorate.core.wire.address import split_address
     "peers",
     multiple=True,
     metavar="NODE=HOST:PORT",
-    help="Where the copy of NODE listens for other nodes, if not where its original does. The same for all copies.",
+    help="Peer address of the copy of NODE, if it differs from the original's. The same for all copies.",
 )
 @yes_option
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable output.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
 def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_json: bool) -> None:
     """Turn the copy of a node into a node of a separate cluster.
 
@@ -40,7 +40,7 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
     each copy, with the same --as and --peer, before you start any of them. They keep the data, the password and the
     names of the nodes, and get an id and a secret of their own.
 
-    Never run it on the data directory of a node that is to stay in its cluster.
+    Never run it on the data directory of a node that should stay in its cluster.
     """
     check_answerable(yes, as_json)
     addresses = _addresses(peers)

@@ -21,8 +21,8 @@ from quorate.core.documents import hints_document
 def hints_command(node: str, password: str | None, as_json: bool) -> None:
     """Show hints: writes that nodes store for others that are unreachable.
 
-    Hints are delivered automatically when the node is back. --json prints hints, bytes, nodes (name → what it keeps, by
-    home; null if it did not answer) and homes (name → what is kept for it in all).
+    Hints are delivered automatically when the node is back. In --json, `hints` and `bytes` are totals, `nodes` has the
+    hints on each node (null if it did not answer), and `homes` has the hints for each replica.
     """
     with Link(node, password) as link:
         document = hints_document(link.document("KV.STATUS"))

@@ -126,12 +126,12 @@ def weight_command(name: str, weight: int, **how: Any) -> int:
 
 @click.command("relocate", epilog="\b\nExample:\n  quorate relocate n2 --zone b")
 @click.argument("name", metavar="NODE", required=False)
-@click.option("--host", default="", help="Name of the machine that it is on now.")
-@click.option("--zone", default="", help="Zone that it is in now.")
+@click.option("--host", default="", help="The node's new host.")
+@click.option("--zone", default="", help="The node's new zone.")
 @click.option("--region", hidden=True)
 @_change_options
 def relocate_command(name: str | None, host: str, zone: str, region: str | None, **how: Any) -> int:
-    """Tell the cluster that NODE is on another host, or in another zone.
+    """Change the host or zone of NODE.
 
     Replicas of a key are placed on different hosts and in different zones, so this moves data. To change addresses,
     restart the node with the new ones instead.

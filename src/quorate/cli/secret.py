@@ -36,7 +36,7 @@ def secret_command() -> None:
     "--data",
     required=True,
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Data directory of a node that runs.",
+    help="Data directory of a running node.",
 )
 @json_option
 def show_command(data: Path, as_json: bool) -> None:
@@ -70,12 +70,12 @@ def show_command(data: Path, as_json: bool) -> None:
 @yes_option
 @node_options
 def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: str | None, as_json: bool) -> int:
-    """Replace the cluster secret, and the key that members prove to each other, while the cluster runs.
+    """Replace the cluster secret and the members' key while the cluster runs.
 
     First all members accept a new secret beside the old one, then they drop the old one. No connection is closed. If
     you interrupt the command, both stay valid: run it again to continue.
 
-    A node that is down when the old secret is dropped cannot reconnect by itself. The command waits for it, unless you
+    A node that is down when the old secret is dropped cannot reconnect. The command waits for it, unless you
     add --now. Start such a node with --cluster FILE, a copy of the cluster.json of a running node.
 
     Afterwards, update the configuration of the nodes. They need it to join, and to return after they have lost their

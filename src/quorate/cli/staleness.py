@@ -27,11 +27,11 @@ _CERTAIN = "every read sees every acknowledged write, unless a fallback replaces
 @click.argument("bucket", required=False)
 @node_options
 def staleness_command(bucket: str | None, node: str, password: str | None, as_json: bool) -> None:
-    """Show how soon reads see writes in BUCKET, or where the defaults hold, for its r and w and for all others.
+    """Estimate how soon reads see writes in BUCKET, for every r and w. Without BUCKET, use the defaults.
 
-    By what the asked node has measured of its own requests in the last one or two minutes. A share is of reads that any
-    replica coordinates; --json also tells of those by other replicas than the one that took the write. What a request
-    waits for is the other replicas; the way to the client comes on top. See docs/consistency.md.
+    The estimate uses the latencies that the node has measured in the last one or two minutes, without the client's
+    network. It assumes that any replica may coordinate a read. --json also has figures for reads at other replicas than
+    the one that took the write.
     """
     arguments = () if bucket is None else (bucket_bytes(bucket),)
     with Link(node, password) as link:

@@ -19,14 +19,14 @@ from quorate.server.worker_directory import WORKERS_FILE
     epilog="\b\nExamples:\n  quorate start --data ./n1                               a new cluster; later, its node\n"
     "  quorate start --data /srv/quorate --peers h1:7601,h2:7601,h3:7601       on each of three hosts\n"
     "  quorate start --data /mnt/n1 --new-cluster              the same in an empty volume, at the first start\n"
-    "  quorate start --data quorate-data/n2                    a node of `quorate up`, by itself\n"
+    "  quorate start --data quorate-data/n2                    one node of `quorate up`\n"
     "  quorate start --name n2 --data /srv/n2 --cluster cluster.json --config n2.toml\n"
     "  quorate start --name n4 --data /srv/n4 --cluster cluster.json --join 10.0.0.1:7601\n"
     "  quorate start --name n4 --workers 4 --data /srv/n4 --config n4.toml --join 10.0.0.1:7601",
 )
 @click.option("--name", help="The node's name.")
 @click.option("--data", help="The node's data directory.")
-@click.option("--config", type=click.Path(dir_okay=False, path_type=Path), help="Settings, in TOML; flags override it.")
+@click.option("--config", type=click.Path(dir_okay=False, path_type=Path), help="TOML file. Options override it.")
 @click.option("--cluster", metavar="FILE", help="A member's cluster.json: gives a new directory its membership.")
 @click.option(
     "--join",
@@ -70,9 +70,9 @@ from quorate.server.worker_directory import WORKERS_FILE
 @click.option("--tls-key", metavar="FILE", help="Key of the certificate, if it is in another file.")
 @click.option("--tls-client-ca", metavar="FILE", help="Accept clients with a certificate from this CA only.")
 @click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
-@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Where data is kept.  [default: rocksdb]")
+@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
 @click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
-@click.option("--grace", "grace_s", type=int, metavar="SECONDS", help="Of a new cluster: see `quorate up --help`.")
+@click.option("--grace", "grace_s", type=int, metavar="SECONDS", help="Time that a new cluster keeps tombstones.")
 @click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
 @click.option(
     "--log-level",
@@ -86,7 +86,7 @@ from quorate.server.worker_directory import WORKERS_FILE
 def start_command(config: Path | None, attached: bool, supervised: bool, as_json: bool, **flags: Any) -> int:
     """Run one node until Ctrl-C or SIGTERM.
 
-    With a data directory that is in use already, it resumes that node. With a directory that does not exist, it starts
+    If the data directory belongs to a node, that node resumes. If the directory does not exist, the node starts
     a new cluster. An empty directory is refused without --new-cluster, because its volume may not be mounted.
 
     To start a cluster on several machines, run the same command on each, with the addresses of all in --peers. Each

@@ -132,7 +132,7 @@ def _position(progress: Progress) -> str:
 def export_command(
     bucket: str, file: Path | None, concurrency: int, patience_s: float, node: str, password: str | None, as_json: bool
 ) -> None:
-    """Write every key of BUCKET with its value, or all its siblings, to FILE or stdout: a JSON object a line.
+    """Write every key of BUCKET, with its value or siblings, to FILE or stdout as JSON Lines.
 
     FILE appears when it is complete.
     """

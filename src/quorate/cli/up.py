@@ -46,7 +46,7 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
     type=click.Path(file_okay=False, path_type=Path),
     help="Data directory of the cluster, with a directory for each node.",
 )
-@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Where data is kept.  [default: rocksdb]")
+@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
 @click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
 @click.option(
     "--grace", "grace_s", type=int, metavar="SECONDS",

@@ -81,7 +81,7 @@ def set_command(
 
     A new user gets a password of 256 random bits, which is shown once, unless you give one: with --ask, --password-file
     or in QUORATE_NEW_PASSWORD. --read and --write replace the buckets that the user had; --read '' removes them.
-    Changes hold immediately, also for open connections.
+    Changes apply immediately, also for open connections.
     """
     change = UserChange(_buckets(read), _buckets(write), admin)
     with Link(node, password) as link:

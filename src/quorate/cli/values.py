@@ -78,7 +78,7 @@ def put_command(
 
     It replaces the current value. With --context, it replaces only the values that the context covers, and keeps newer
     ones as siblings. An empty --context adds a sibling. If the condition of --if-absent or --if-context is not met,
-    nothing is written, and the exit code is 7. In a bucket without conflicts, --context is such a condition.
+    nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition.
     """
     if if_absent and if_context is not None:
         raise click.UsageError("give either --if-absent or --if-context")
@@ -188,9 +188,9 @@ def delete_command(
 )
 @click.argument("bucket")
 @click.option("--prefix", default="", help="Only keys that begin with this.")
-@click.option("--from", "start", default="", help="With a {tag} in --prefix: begin with what follows it.")
-@click.option("--to", "stop", default="", help="The same: end before this.")
-@click.option("--reverse", is_flag=True, help="The same: list the last key first.")
+@click.option("--from", "start", default="", help="With a {tag} in --prefix: start at this text after the prefix.")
+@click.option("--to", "stop", default="", help="With a {tag} in --prefix: end before this.")
+@click.option("--reverse", is_flag=True, help="With a {tag} in --prefix: list the last key first.")
 @click.option("--limit", type=click.IntRange(min=1), help="Stop after this many.")
 @timeout_option
 @node_options
@@ -206,7 +206,7 @@ def keys_command(
     password: str | None,
     as_json: bool,
 ) -> None:
-    """List the keys of BUCKET, one a line.  --json: one JSON object a line.
+    """List the keys of BUCKET, one per line. With --json, each line is a JSON object.
 
     They are in no particular order, unless --prefix contains a {tag}.
     """

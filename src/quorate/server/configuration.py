@@ -43,10 +43,10 @@ GRACE_MAX_S = 366 * 86_400
 
 
 class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a person may set about one node. An empty text means: as the cluster file says, or the default.
+    """The settings of one node. An empty string means the value in the cluster file, or the default.
 
-    The page docs/operations/configuration.md is made of these fields and the text below each. "Default: …" at the end
-    of a text names what an empty value stands for.
+    `make docs` generates docs/reference/configuration.md from these fields and their docstrings. "Default: …" at the
+    end of a docstring explains what an empty value means.
     """
 
     name: str = ""
@@ -77,9 +77,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Address that clients connect to. Required without `peers` and `join` if `client_listen` is a wildcard such as
     0.0.0.0. Default: `client_listen`."""
     http_advertise: str = ""
-    """The same for HTTP. Default: `http_listen`."""
+    """Address that HTTP clients connect to. Default: `http_listen`."""
     peer_advertise: str = ""
-    """The same for other nodes. Default: `peer_listen`."""
+    """Address that other nodes connect to. Default: `peer_listen`."""
     http_hosts: list[str] = []
     """Other host names that HTTP requests without the password may use, such as that of a proxy."""
     host: str = ""
@@ -89,16 +89,16 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     region: str = ""
     """Name of the region, for clusters in several data centres that are far apart. Each region has all data."""
     weight: int | None = None
-    """Share of the data, relative to other nodes. With several workers, the weight of each. Default: 1 for a
-    new node, else as in the cluster."""
+    """Share of the data, relative to other nodes. With several workers, the weight of each. Default: unchanged,
+    or 1 for a new node."""
     workers: int = 0
-    """Number of worker processes on this host, one for each core to use. Default: as the data directory has, or 1."""
+    """Number of worker processes on this host, one for each core to use. Default: unchanged, or 1 on a new host."""
     secret: str = ""
     """Secret of the cluster, at least 16 bytes: make one with `openssl rand -hex 32`. It lets a new node ask to join. A
-    member does not need it. Default: as in the cluster file; a new cluster makes one."""
+    member does not need it. Default: as in the cluster file; a new cluster generates one."""
     peer_certificate: str = ""
     """PEM file with this node's certificate for connections with other nodes, from your own PKI, valid for servers and
-    clients. Default: each node makes its own."""
+    clients. Default: self-signed."""
     peer_key: str = ""
     """PEM file with the private key of `peer_certificate`, without a password."""
     peer_authority: str = ""
@@ -107,9 +107,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Password for clients. Default: as in the cluster file, or none."""
     tls_certificate: str = ""
     """Certificate for clients, with its chain, in PEM format. With it, the ports for Redis and HTTP clients accept TLS
-    only. The node takes over a changed file without a restart."""
+    only. The node reloads the file when it changes."""
     tls_key: str = ""
-    """Private key of the certificate. Default: it is in the same file."""
+    """Private key of the certificate. Default: the certificate's file."""
     tls_client_ca: str = ""
     """CA certificates, in PEM format: clients then need a certificate that one of these CAs has issued. Health checks
     over HTTP do not."""

@@ -1,7 +1,7 @@
 """Every series that a node exports, declared once: its name, its meaning, where it is read, and what to do about it.
 
-The scrape, the page docs/metrics.md and the check of the Grafana dashboard are made of this one table. A series is read
-when somebody scrapes: what the node counts anyway costs its requests nothing more.
+The scrape and docs/reference/metrics.md (`make docs`) both come from this table. A series is read only during a scrape,
+so it adds no cost to requests.
 
 Counters begin at 0 with the process. Names follow the conventions of Prometheus: base units, `_total` for counters.
 """
@@ -102,7 +102,7 @@ SERIES: tuple[Series, ...] = (
         "0: `quorate status` shows the reason. Replace a failed disk and restart the node; free space on a full one.",
     ),
     Series(
-        "quorate_ready", "gauge", "1 if clients should use this node, as `/readyz` says.",
+        "quorate_ready", "gauge", "1 if clients should use this node, as `/readyz` reports.",
         _one(lambda facts: float(not facts.report["not_ready_because"])), (),
         "0 for long: the response of `/readyz` names the reason, such as members that cannot be reached.",
     ),
@@ -148,8 +148,8 @@ SERIES: tuple[Series, ...] = (
              "Connections closed before they had authenticated, because there were too many.",
              "Growing: something opens connections and does not use them. Check who can reach the ports."),
     _counted("quorate_published_messages_dropped_total", "published_messages_dropped",
-             "Published messages that were not sent to another node, because it takes them in too slowly.",
-             "Growing: subscribers of that node miss messages. Publish less, or look for what holds the node up."),
+             "Published messages that were not sent to another node, because it receives too slowly.",
+             "Growing: subscribers of that node miss messages. Publish less, or find out why that node is slow."),
     _counted("quorate_subscribers_dropped_total", "subscribers_dropped",
              "Subscribers disconnected because they did not read their messages.",
              "Growing: a subscriber is slower than its channels. Use more subscribers, or fewer channels for each."),
@@ -194,7 +194,7 @@ SERIES: tuple[Series, ...] = (
     Series(
         "quorate_region_hints", "gauge", "Hints on this node for all nodes of another region.",
         _regions(lambda behind: behind["hints"]), ("region",),
-        "Growing: as above. Above half of `quorate_hints_bytes_max`, anti-entropy repairs the region instead.",
+        "Growing: the region is unreachable. Above half of `quorate_hints_bytes_max`, anti-entropy repairs it.",
     ),
     # Healing
     _counted("quorate_anti_entropy_exchanges_total", "exchanges", "Exchanges that this node started."),
@@ -249,7 +249,7 @@ SERIES: tuple[Series, ...] = (
     # Users
     _counted("quorate_logins_total", "logins_accepted", "Connections that have logged in."),
     _counted("quorate_logins_refused_total", "logins_refused", "Logins that were refused.",
-             "Growing: somebody guesses passwords, or a client has an old one. The audit log has its address."),
+             "Growing: a client guesses passwords, or has an old one. The audit log has its address."),
     _counted("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right.",
              "Growing: an application uses a bucket that its user may not use. The audit log names both."),
     _counted("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
@@ -267,7 +267,7 @@ SERIES: tuple[Series, ...] = (
     Series("quorate_certificate_expires_seconds", "gauge",
            "When the certificate for clients expires, in seconds since 1970; absent without TLS.",
            _one(lambda facts: facts.certificate_expires_s), (),
-           "Less than a week ahead: renew it. The node takes over the new file without a restart."),
+           "Less than a week ahead: renew it. The node reloads the file without a restart."),
     Series("quorate_peer_connections", "gauge", "Members that this node is connected to.",
            _one(lambda facts: len(facts.report["connected_to"]))),
     Series("quorate_loop_lag_seconds", "histogram", "Delay of the event loop, measured ten times a second.",

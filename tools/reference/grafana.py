@@ -1,12 +1,8 @@
-"""docs/operations/grafana.json, made here: `python -m tests.grafana_dashboard > docs/operations/grafana.json`.
-
-A dashboard is a long document in which a person cannot see what matters, so what matters is this list of panels.
-"""
+"""deploy/grafana.json, generated from a list of panels, which is easier to review than Grafana's JSON."""
 
 from __future__ import annotations
 
 import json
-import sys
 from typing import Any
 
 _COLUMNS = 3
@@ -34,15 +30,15 @@ PANELS: tuple[tuple[str, str, tuple[tuple[str, str], ...]], ...] = (
         (_rate("quorate_reads_retried_total"), "retried " + _BY_NODE),
         (_rate("quorate_writes_to_fallbacks_total"), "fallbacks " + _BY_NODE),
     )),
-    ("Hints by home", "short", (("sum by (home) (quorate_hints)", "{{home}}"),)),
+    ("Hints by replica", "short", (("sum by (home) (quorate_hints)", "{{home}}"),)),
     ("Hints delivered", "ops", ((_rate("quorate_hints_delivered_total"), _BY_NODE),)),
-    ("Peers believed up", "short", (("sum by (peer) (quorate_peer_up)", "{{peer}}"),)),
+    ("Peers seen as up", "short", (("sum by (peer) (quorate_peer_up)", "{{peer}}"),)),
     ("Read repair and anti-entropy", "ops", (
         (_rate("quorate_read_repairs_total"), "read repairs " + _BY_NODE),
         (_rate("quorate_anti_entropy_received_records_total"), "received " + _BY_NODE),
     )),
     ("Oldest comparison", "s", (("quorate_anti_entropy_age_seconds", _BY_NODE),)),
-    ("Partitions still to come", "short", (("quorate_transfer_partitions_left", _BY_NODE),)),
+    ("Partitions left to transfer", "short", (("quorate_transfer_partitions_left", _BY_NODE),)),
     ("Regions behind", "s", (("max by (region) (quorate_region_lag_seconds)", "{{region}}"),)),
     ("Data", "bytes", (("quorate_storage_bytes", _BY_NODE),)),
     ("Disk free", "percentunit", (("quorate_disk_free_fraction", _BY_NODE),)),
@@ -85,9 +81,5 @@ def dashboard() -> dict[str, Any]:
 
 
 def text() -> str:
-    """The text of docs/operations/grafana.json."""
+    """The text of deploy/grafana.json."""
     return json.dumps(dashboard(), indent=1, ensure_ascii=False) + "\n"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(text())

@@ -1,0 +1,20 @@
+"""Generates the reference pages, the sample configuration and the Grafana dashboard from the code: `make docs`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from tools.reference import cli, configuration, grafana, limits, metrics
+
+ROOT: Final = Path(__file__).parents[2]
+FILES: Final[dict[str, Callable[[], str]]] = {
+    "docs/reference/cli.md": cli.page,
+    "docs/reference/configuration.md": configuration.page,
+    "docs/reference/metrics.md": metrics.page,
+    "docs/reference/limits.md": limits.page,
+    "deploy/quorate.toml": configuration.sample,
+    "deploy/grafana.json": grafana.text,
+}
+"""Each generated file, and the function that returns its text."""

@@ -1,0 +1,106 @@
+"""docs/reference/configuration.md and deploy/quorate.toml, generated from the fields of `NodeConfiguration`."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import json
+import textwrap
+from typing import Any, Final, NamedTuple
+
+import click
+from tools.reference.markdown import document, table
+
+from quorate.cli.start import start_command
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.reloading import APPLIED
+
+_COMMAND_LINE_ONLY = {"new_cluster"}
+_DEFAULT = " Default: "
+_INTRODUCTION: Final = """
+`quorate start --config FILE` reads a TOML file. Only `data` is required. Options on the command line override the file.
+A node refuses to start if the file has an unknown setting.
+
+```toml
+data = "/var/lib/quorate"
+peers = ["h1:7601", "h2:7601", "h3:7601"]
+http_listen = "0.0.0.0:7501"
+zone = "a"
+```
+
+Other users can see command lines. Put `secret` and `password` in a file that only the node's user can read, or in the
+environment as `QUORATE_SECRET` and `QUORATE_PASSWORD`.
+
+## Change a running node
+
+Edit the file and send the process SIGHUP (`systemctl reload quorate`). These settings take effect immediately:
+{applied}.
+The log names any other changed setting, and the restart or command that it needs. An invalid file changes nothing.
+
+The Redis command `CONFIG SET log_level debug` changes the same settings on one node, until it restarts or reloads.
+`CONFIG GET *` shows them.
+
+## Settings
+"""
+_SAMPLE_HEAD = """\
+# Every setting of a node, with its default. Remove the "#" before those that you change.
+"""
+
+
+class Setting(NamedTuple):
+    """One key of the file."""
+
+    name: str
+    value: Any
+    """The field's default. "", 0 and [] may mean that the node chooses."""
+    default: str
+    """The node's choice in words, if it makes one."""
+    meaning: str
+    option: str
+    """The option of `quorate start`, if there is one."""
+
+
+def settings() -> list[Setting]:
+    """Every key of the file, in the order in which the code has them."""
+    body = ast.parse(inspect.getsource(NodeConfiguration)).body[0]
+    assert isinstance(body, ast.ClassDef)
+    options = {option.name: option.opts[0] for option in start_command.params if isinstance(option, click.Option)}
+    values = dict(zip(NodeConfiguration.__struct_fields__, NodeConfiguration.__struct_defaults__, strict=True))
+    found = []
+    for field, text in zip(body.body, body.body[1:], strict=False):
+        if not isinstance(field, ast.AnnAssign) or not isinstance(field.target, ast.Name):
+            continue
+        name = field.target.id
+        assert isinstance(text, ast.Expr) and isinstance(text.value, ast.Constant), f"nothing explains {name}"
+        if name not in _COMMAND_LINE_ONLY:
+            meaning, _, default = " ".join(str(text.value.value).split()).partition(_DEFAULT)
+            value = values[name] if isinstance(values[name], str | int | None) else []
+            found.append(Setting(name, value, default.removesuffix("."), meaning, options.get(name, "")))
+    return found
+
+
+def page() -> str:
+    """The text of docs/reference/configuration.md."""
+    rows = [(f"`{row.name}`", row.option and f"`{row.option}`", _default(row), row.meaning) for row in settings()]
+    introduction = _INTRODUCTION.format(applied=", ".join(f"`{name}`" for name in APPLIED))
+    return document("Configuration", introduction, table(("setting", "option", "default", "meaning"), rows))
+
+
+def _default(setting: Setting) -> str:
+    if setting.value is False:
+        return "`false`"
+    return setting.default or (f"`{setting.value}`" if setting.value else "")
+
+
+def sample() -> str:
+    """The text of deploy/quorate.toml."""
+    texts = [_SAMPLE_HEAD]
+    for setting in settings():
+        default = f" Default: {setting.default}." if setting.default else ""
+        lines = textwrap.wrap(setting.meaning + default, 98)
+        # JSON writes texts, numbers, booleans and lists as TOML does. TOML has no null, so the weight is shown as 1.
+        texts.append(
+            "".join(f"# {line}\n" for line in lines)
+            + f"#{setting.name} = {json.dumps(1 if setting.value is None else setting.value)}\n"
+        )
+    return "\n".join(texts)

@@ -1,0 +1,133 @@
+"""docs/reference/limits.md: the limits that users and operators meet, with their values from the code."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tools.reference.markdown import document, table
+
+from quorate.api import logins
+from quorate.cli import local_cluster
+from quorate.core import buckets, limits, users
+from quorate.core.ring import metadata
+from quorate.node.options import NodeOptions
+from quorate.server import configuration
+
+_DAY_MS: Final = 86_400_000
+
+
+def _in_units(value: float, units: dict[str, int]) -> str:
+    """`value` in the first unit that divides it."""
+    unit = next(unit for unit, size in units.items() if value % size == 0)
+    count = int(value // units[unit])
+    return f"{count:,} {unit.removesuffix('s') if count == 1 and len(unit) > 3 else unit}"
+
+
+def _size(size_bytes: int) -> str:
+    return _in_units(size_bytes, {"GiB": 1 << 30, "MiB": limits.MIB, "KiB": limits.KIB, "bytes": 1})
+
+
+def _time(time_ms: float) -> str:
+    units = {"years": 365 * _DAY_MS, "days": _DAY_MS, "hours": 3_600_000, "min": 60_000, "s": 1_000, "ms": 1}
+    return _in_units(time_ms, units)
+
+
+_DATA: Final = (
+    ("Key", _size(limits.KEY_BYTES_MAX), ""),
+    ("Bucket name", _size(limits.BUCKET_NAME_BYTES_MAX), "No colons or control characters."),
+    ("Value", _size(limits.VALUE_BYTES_MAX_DEFAULT),
+     f"`value_bytes_max` raises it, up to {_size(limits.VALUE_BYTES_CEILING)}."),
+    ("Content type", _size(limits.CONTENT_TYPE_BYTES_MAX), ""),
+    ("Context", _size(limits.CONTEXT_TOKEN_BYTES_MAX), ""),
+    ("Siblings of a key", f"{limits.SIBLINGS_MAX}, and {_size(limits.RECORD_BYTES_MAX)} together",
+     "Limits clients' writes only. Replicas always merge."),
+    ("Hash, list, set or sorted set", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",
+     "Limits clients' writes only."),
+    ("Field name or member", _size(limits.CELL_NAME_BYTES_MAX), ""),
+    ("Lifetime", _time(buckets.TTL_S_MAX * 1000), ""),
+)  # fmt: skip
+_REQUESTS: Final = (
+    ("Time limit", _time(limits.REQUEST_TIMEOUT_DEFAULT_MS),
+     f"A request can ask for up to {_time(limits.REQUEST_TIMEOUT_MAX_MS)}."),
+    ("Page of a listing", f"{limits.LIST_PAGE_KEYS_MAX:,} keys",
+     f"A page with values ends at {_size(limits.RANGE_BYTES_MAX)}."),
+    ("Writes waiting for one key", f"{limits.CHANGES_WAITING_MAX:,}", "Further writes are refused."),
+    ("Repeats that a `conflicts=none` key recognises", f"its last {limits.REGISTER_OPERATIONS_MAX} writes", ""),
+    ("Redis command", f"{_size(limits.COMMAND_BYTES_MAX)} and {limits.COMMAND_ARGUMENTS_MAX:,} arguments",
+     f"{_size(limits.UNAUTHENTICATED_BYTES_MAX)} before authentication."),
+    ("Pipeline", f"{limits.PIPELINE_REQUESTS_MAX} requests in flight", "Further commands wait in the socket."),
+    ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
+    ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}", ""),
+    ("Attempts of a contended transaction or script",
+     f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
+    ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
+    ("Script run", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
+     f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),
+    ("Script memory", _size(limits.SCRIPT_MEMORY_BYTES_MAX),
+     f"{_size(limits.SCRIPT_DATA_BYTES_MAX)} for its arguments, and for each reply."),
+    ("Cached scripts", f"{limits.SCRIPTS_MAX:,}, and {_size(limits.SCRIPTS_BYTES_MAX)} together",
+     "The least recently used is dropped."),
+    ("HTTP request head", _size(limits.HTTP_HEAD_BYTES_MAX),
+     f"Request line {_size(limits.HTTP_LINE_BYTES_MAX)}; {limits.HTTP_FIELDS_MAX} fields of "
+     f"{_size(limits.HTTP_FIELD_BYTES_MAX)}. Status 431."),
+    ("HTTP JSON document", _size(limits.HTTP_DOCUMENT_BYTES_MAX), "Status 413."),
+)  # fmt: skip
+_CONNECTIONS: Final = (
+    ("Connections per node", f"{limits.CLIENT_CONNECTIONS_MAX:,} Redis, {limits.HTTP_CONNECTIONS_MAX:,} HTTP",
+     "Fewer with a low limit on open files. A new one displaces the oldest that has not authenticated."),
+    ("Idle connection", _time(limits.CLIENT_IDLE_TIMEOUT_MS),
+     f"{_time(limits.AUTHENTICATION_TIMEOUT_MS)} before authentication."),
+    ("Slowest transfer", f"{_size(limits.COMMAND_PROGRESS_BYTES_MIN)} in {_time(limits.COMMAND_TIMEOUT_MS)}",
+     "The node closes slower connections."),
+    ("Requests and replies of one connection", _size(limits.CLIENT_HELD_BYTES_MAX),
+     "The node stops reading until it has answered some."),
+    ("Requests and replies of all clients", _size(limits.CLIENTS_HELD_BYTES_MAX),
+     f"Connections with up to {_size(limits.CLIENT_UNCOUNTED_BYTES)} are always served. A larger request displaces one "
+     f"that has stalled for {_time(limits.CLIENT_STALLED_MS)}, or fails with `OVERLOADED` (HTTP: 503)."),
+    ("Synchronous Python client", f"{limits.SOCKETS_PER_NODE_MAX} connections per node", "One call on each."),
+    ("Asynchronous Python client", f"{limits.CALLS_IN_FLIGHT_MAX} calls in flight",
+     f"{limits.CALLS_WAITING_MAX:,} more can wait. Further calls are refused."),
+    ("Subscriptions", f"{limits.SUBSCRIPTIONS_MAX:,} per client", ""),
+    ("Unread messages of a subscriber", _size(limits.SUBSCRIBER_BYTES_MAX), "The node disconnects it."),
+    ("Wrong passwords from one address", f"{logins.FREE_FAILURES}, then {1_000 / logins.FAILURE_MS:g} per second",
+     f"Further logins wait for up to {_time(logins.WAIT_MAX_MS)}, and are then refused."),
+)  # fmt: skip
+_CLUSTER: Final = (
+    ("Members", f"{limits.MEMBERS_MAX:,}", "Each worker is a member."),
+    ("Workers per host", f"{limits.WORKERS_MAX}", ""),
+    ("Nodes of `quorate up`", f"{local_cluster.NODES_MAX}", f"{local_cluster.PROCESSES_MAX} processes in all."),
+    ("Regions", f"{limits.REGIONS_MAX}", ""),
+    ("Replicas (n)", f"{limits.REPLICAS_MAX}", ""),
+    ("Partitions", f"{limits.SLOTS:,}",
+     f"{limits.PARTITIONS_DEFAULT:,} by default. Fixed when the cluster is created."),
+    ("`grace`", f"{_time(configuration.GRACE_MIN_S * 1000)} to {_time(configuration.GRACE_MAX_S * 1000)}",
+     f"{_time(limits.GRACE_DEFAULT_MS)} by default. Fixed when the cluster is created."),
+    ("Node name", f"{configuration.NAME_LENGTH_MAX} characters", ""),
+    ("Weight", f"{limits.MEMBER_WEIGHT_MAX:,}", ""),
+    ("Buckets with their own properties", f"{metadata.BUCKETS_MAX:,}", "Other buckets are unlimited."),
+    ("Users", f"{users.USERS_MAX:,}", f"Each can read {users.PATTERNS_MAX} buckets or prefixes, and write as many."),
+    ("A user's password", f"{users.PASSWORD_LENGTH_MIN} characters to {_size(users.PASSWORD_BYTES_MAX)}", ""),
+)  # fmt: skip
+_STORAGE: Final = (
+    ("Free disk space", f"{NodeOptions().disk_free_fraction_min:.0%}", "With less, a node stores no writes."),
+    ("Hints per node", _size(limits.HINTS_BYTES_MAX),
+     "Other regions may use half. Anti-entropy repairs what does not fit."),
+    ("Wait for an unreachable replica", _time(limits.HINT_HOME_AWAITED_MS), "Its hints then go to the other replicas."),
+    ("Record that can be repaired", _size(limits.EXCHANGE_RECORD_BYTES_MAX),
+     "Only siblings from many isolated nodes can exceed it. The node logs such a record."),
+    ("Backup speed", f"{_size(limits.BACKUP_BYTES_PER_S_MAX)}/s per node", ""),
+    ("Free space on the backup disk", f"{limits.BACKUP_FREE_FRACTION_MIN:.0%}", "The backup stops at this point."),
+)  # fmt: skip
+_SECTIONS: Final = {
+    "Data": _DATA,
+    "Requests": _REQUESTS,
+    "Connections": _CONNECTIONS,
+    "Cluster": _CLUSTER,
+    "Storage and repair": _STORAGE,
+}
+
+
+def page() -> str:
+    """The text of docs/reference/limits.md."""
+    sections = [f"## {title}\n\n{table(('what', 'limit', 'notes'), rows)}" for title, rows in _SECTIONS.items()]
+    return document("Limits", "Limits are fixed unless a [setting](configuration.md) is named.", *sections)

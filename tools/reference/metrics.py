@@ -1,0 +1,30 @@
+"""docs/reference/metrics.md, generated from the table of series."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tools.reference.markdown import document, table
+
+from quorate.adapters.metrics.series import SERIES, Series
+
+_INTRODUCTION: Final = """
+Every node serves these series at `GET /metrics` on its HTTP port, in the Prometheus text format.
+[Monitoring](../operate/monitoring.md) shows how to scrape them.
+
+- Counters start at 0 with each process. `process_…` and `python_gc_…` are the standard series of the Python client
+  library.
+- Latencies are measured at the coordinator, without the client's network. Under load, one request in eight is timed and
+  counted eight times; `quorate_requests_total` counts every request.
+- Histograms have four buckets for each power of two, from 31 µs to a minute, so a quantile is at most 25% too high.
+"""
+
+
+def page() -> str:
+    """The text of docs/reference/metrics.md."""
+    rows = [(_selector(series), series.kind, series.help, series.advice) for series in SERIES]
+    return document("Metrics", _INTRODUCTION, table(("series and labels", "type", "meaning", "watch for"), rows))
+
+
+def _selector(series: Series) -> str:
+    return f"`{series.name}{{{','.join(series.labels)}}}`" if series.labels else f"`{series.name}`"
