@@ -1,7 +1,6 @@
-"""A cluster is upgraded node by node: programs of wire versions N and N+1 serve together, and nobody notices.
+"""This version can be upgraded node by node to the next one. `tests/releases` upgrades earlier versions to this one.
 
-The next version is this program with its number raised and a message that has one more field, as the rules of
-`quorate.core.messages` allow.
+The next version is this program with one more feature level, and one more field in a message.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import sys
 
 import pytest
 
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from tests.conftest import Cluster, MakeCluster, NodeProcess, run_cli
 from tests.settled import eventually
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.integration
 
 NEXT_VERSION = """
 import sys
-from quorate.core.wire import version
-version.WIRE_VERSION, version.WIRE_VERSION_MIN = version.WIRE_VERSION + 1, version.WIRE_VERSION
+from quorate.core import feature_level
+feature_level.FEATURE_LEVEL_MAX += 1
 
 from functools import reduce
 from operator import or_
@@ -66,8 +66,13 @@ def test_every_node_is_upgraded_in_its_turn(make_cluster: MakeCluster) -> None:
                 got = run_cli("get", "carts", "alice", "--r", "3", "--node", cluster.address(through))
                 assert got.returncode in (0, 3), got.stderr
                 assert f"by {number} and 3".encode() in got.stdout
-            expected = {f"n{node}": 2 if node <= number else 1 for node in (1, 2, 3)}
+            expected = {f"n{node}": FEATURE_LEVEL_MAX + (node <= number) for node in (1, 2, 3)}
             eventually("gossip tells of the versions", lambda expected=expected: wire_versions(cluster) == expected)  # type: ignore[misc]
+        raised = run_cli("level", "raise", "--yes", "--json", "--node", cluster.address())
+        assert json.loads(raised.stdout)["feature_level"] == FEATURE_LEVEL_MAX + 1
+        assert upgraded[0].terminate() == 0
+        back = run_cli("start", "--data", str(cluster.plan.data_path(cluster.members[0])))
+        assert back.returncode == 1 and b"newer version" in back.stderr
     finally:
         for process in upgraded:
             process.close()

@@ -391,6 +391,12 @@ class FakeStore:
         candidates = [{"name": name} for name in self.data.candidates]
         return Admin({"ring_version": ring.version, "members": members, "candidates": candidates, "departed": []})
 
+    def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        self._answer(("feature_level",), reply, lambda: Admin({"feature_level": 1, "supported": {"n1": 2}}))
+
+    def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        self._answer(("raise_feature_level",), reply, lambda: Admin({"feature_level": 2, "supported": {"n1": 2}}))
+
     def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer(("rotate_secret", step), reply, lambda: Admin({"rotating": step == "begin"}))
 

@@ -217,7 +217,7 @@ def test_every_command_has_help_with_an_example(capfd: pytest.CaptureFixture[str
         text = capfd.readouterr().out
         assert "Example" in text, name
         assert f"quorate {name}" in text
-        assert "--json" in text or name in ("bucket", "secret", "start", "user"), name
+        assert "--json" in text or name in ("bucket", "level", "secret", "start", "user"), name
 
 
 def test_help_lists_every_command_and_exit_code_once(capfd: pytest.CaptureFixture[str]) -> None:

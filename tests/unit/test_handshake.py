@@ -313,7 +313,7 @@ def test_versions_too_far_apart_are_refused() -> None:
     first = dialer(identity=with_versions(make_identity(2), 3, 4))
     who, error, told = refusal(first, acceptor(identity=with_versions(make_identity(1), 1, 2)))
     assert who == "acceptor" and error.code == told.code == RefusalCode.WIRE_VERSION
-    assert "3 to 4" in told.reason and "1 to 2" in told.reason
+    assert "level 3" in told.reason and "Upgrade n1" in told.reason
 
 
 def test_a_hello_of_a_later_version_may_have_more_fields() -> None:

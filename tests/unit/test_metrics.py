@@ -29,6 +29,7 @@ def facts(**report: Any) -> Facts:
             "state": "up",
             "uptime_s": 5.5,
             "ring_version": 7,
+            "feature_level": 2,
             "in_flight_requests": 1,
             "requests_in_flight_max": 100,
             "clients_held_bytes": 40_000,

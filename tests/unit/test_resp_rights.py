@@ -34,6 +34,8 @@ OPERATORS = {
     ("KV.REPAIR", "STATUS"),
     ("KV.RESTORE", "BEGIN", "1"),
     ("KV.RESTORE", "RECORDS", "carts:a", "x"),
+    ("KV.LEVEL", "RAISE"),
+    ("KV.LEVEL", "SHOW"),
     ("KV.SECRET", "BEGIN"),
     ("KV.SECRET", "STATUS"),
     ("KV.STALENESS",),

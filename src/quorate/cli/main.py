@@ -54,6 +54,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "transfers": ("transfers", "Show the progress of a membership or bucket change."),
         "abort": ("member_changes", "Abort the change in progress."),
         "force": ("force", "Remove permanently lost nodes without a majority."),
+        "level": ("level", "Show the feature level, or raise it after an upgrade."),
     },
     "Back up and repair": {
         "backup": ("backup", "Back up the running cluster, and list and verify backups."),

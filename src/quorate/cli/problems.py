@@ -35,6 +35,9 @@ def problems_of(document: Document) -> list[str]:
     lines = state_lines(states)
     if document.get("secret_rotating"):
         lines.append("The old cluster secret is still valid. To finish its change, run `quorate secret rotate`.")
+    supported = min(report.get("feature_level_max", 0) for report in reports.values())
+    if supported > document.get("feature_level", supported):
+        lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
     return lines + others + regions_behind(document) + _awaited(document)
 

@@ -16,6 +16,7 @@ from quorate.cli.regions import cell, column, print_regions
 from quorate.cli.staleness import staleness_text
 from quorate.cli.status_rows import COLUMNS, hosts_of, is_healthy, status_row
 from quorate.cli.tables import show_document, show_line, show_table, table_of
+from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name
 
 if TYPE_CHECKING:
@@ -90,7 +91,8 @@ def print_replicas(document: dict[str, Any]) -> None:
 def _print_status(document: dict[str, Any], each: bool) -> None:
     """Problems first, then a line for each node, those with problems on top."""
     seen_by, members, transfers = document["seen_by"], document["members"], document["transfers"]
-    show_line(f"cluster {document['cluster_id']}, ring version {document['ring_version']}")
+    level = document.get("feature_level", FEATURE_LEVEL_MIN)
+    show_line(f"cluster {document['cluster_id']}, ring version {document['ring_version']}, feature level {level}")
     show_line(f"{document['partitions']} partitions, as {seen_by} sees it{_versions_in_use(document)}")
     if transfers["plan"] is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")

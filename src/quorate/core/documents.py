@@ -30,6 +30,8 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     partitions: int
     seen_by: str
     members: list[MemberStatus]
+    feature_level: int = 1
+    """The newest formats that nodes may store and send. `quorate level raise` raises it after an upgrade."""
     warnings: list[Risk] = []
     regions: list[dict[str, Any]] = []
     """Where there are several: `region`, `nodes`, how many are `up`, and by the name of each other region how far it is

@@ -351,6 +351,17 @@ class Store(Protocol):
         """
         ...
 
+    def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """The cluster's `feature_level`, and by member the highest that is `supported` (null: it did not answer)."""
+        ...
+
+    def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Raise the feature level to the highest that all members support; the document is that of `feature_level`.
+
+        Fails with `unavailable` if a member does not answer, and with `caller` if one supports no higher level.
+        """
+        ...
+
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         """Send a message to the subscribers of all other nodes, best effort."""
         ...

@@ -348,6 +348,7 @@ class Node:
         rings, storage, filling = self.rings, self.storage, self.filling
         ring_service, introductions = self.ring_service, self.introductions
         self.rotate_secret = ring_service.secrets.take
+        self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
         self.missed = MissedCollections(ports, fence, view, peers, load, storage, filling, introductions)
         introductions.on_state += [self.missed.on_state, filling.on_state]
         filling.introduce = introductions.begin

@@ -25,6 +25,7 @@ import msgspec
 
 from quorate.core.buckets import BucketTable, copies_for
 from quorate.core.errors import CallerError, PeerError, StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.ring.create import create_ring
@@ -71,6 +72,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """No node has served by this file yet."""
     membership_key: str = ""
     """See `core.ring.secrets`."""
+    feature_level: int = FEATURE_LEVEL_MIN
+    """That of `ring`. It is the file's format, so older programs refuse the file."""
 
     @property
     def cluster_id(self) -> str:
@@ -85,7 +88,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
                 return value
             buckets = BucketTable(copies_for(hosts_of(self.ring.members)))
             secrets = [ClusterSecret(self.secret, self.membership_key)]
-            return to_value(ClusterMetadata(staged(self.ring), buckets, secrets=secrets), forced=0)
+            metadata = ClusterMetadata(staged(self.ring), buckets, secrets=secrets)
+            return to_value(metadata.at_level(self.feature_level), forced=0)
         except (ValueError, RecursionError, PeerError, CallerError) as error:
             raise StartupError(f"the cluster file's ring cannot be used: {error}") from None
 
@@ -123,6 +127,7 @@ def joined_cluster(password: str, engine: EngineName, value: RingValue, grace_s:
         grace_s,
         decided=msgspec.msgpack.encode(value).hex(),
         membership_key=secret.membership_key,
+        feature_level=metadata.level,
     )
 
 
@@ -151,6 +156,7 @@ def found_cluster(
         grace_s or GRACE_DEFAULT_MS // 1000,
         new=True,
         membership_key=secrets.token_hex(SECRET_BYTES),
+        feature_level=FEATURE_LEVEL_MAX,
     )
 
 
@@ -158,7 +164,7 @@ def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
     """Raises `StartupError` if it cannot be written; the old file, if any, is then untouched."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_document(path, cluster)
+        write_document(path, cluster, cluster.feature_level)
     except OSError as error:
         raise StartupError(f"cannot write the cluster file {path}: {reason(error)}") from None
 

@@ -1,6 +1,6 @@
 """A node's data directory: who it belongs to, and that only one process uses it.
 
-    DIR/identity.json   which node of which cluster this is, written once, when the node is born
+    DIR/identity.json   which node of which cluster this is, and the feature level that a program needs to open it
     DIR/cluster.json    the cluster's secret and the newest ring that the node knows (see `cluster_file`)
     DIR/candidate.json  who this node will be once it is joined to a cluster; until then it has no identity
     DIR/retired.json    the node has left its cluster, and why: nothing is ever started here again
@@ -29,6 +29,7 @@ import msgspec
 
 from quorate.adapters.storage.files import sync_directory
 from quorate.core.errors import StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.server.documents import read_as, reason, write_document
 from quorate.server.private_files import close_to_others
 
@@ -47,6 +48,8 @@ class Identity(msgspec.Struct, frozen=True):
     number: int
     """Member number in the ring."""
     engine: str
+    feature_level: int = FEATURE_LEVEL_MIN
+    """The highest that the node has used. It is the file's format, so older programs refuse the directory."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
@@ -170,7 +173,15 @@ class DataDirectory:
 
     def reassign(self, identity: Identity) -> None:
         """Make this directory, which is a copy, another cluster's; raises `StartupError` if it cannot be written."""
-        self._write(self.identity_path, identity)
+        self._write(self.identity_path, identity, identity.feature_level)
+
+    def require_level(self, level: int) -> None:
+        """Make programs below this feature level refuse the directory. Raises `StartupError`."""
+        identity = self.identity()
+        if identity is None:
+            raise StartupError(f"{self.identity_path} has disappeared")
+        if level > identity.feature_level:
+            self.reassign(msgspec.structs.replace(identity, feature_level=level))
 
     def candidate(self) -> Candidate | None:
         """Who waits here to be joined; raises `StartupError` if that cannot be told for sure."""
@@ -185,9 +196,9 @@ class DataDirectory:
         """Start nothing here any more; raises `StartupError` if it cannot be written."""
         self._write(self.path / RETIRED_NAME, retirement)
 
-    def _write(self, path: Path, document: msgspec.Struct) -> None:
+    def _write(self, path: Path, document: msgspec.Struct, level: int = FEATURE_LEVEL_MIN) -> None:
         try:
-            write_document(path, document)
+            write_document(path, document, level)
         except OSError as error:
             raise _unusable(self.path, error) from None
 

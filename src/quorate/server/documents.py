@@ -21,8 +21,8 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.adapters.storage.files import replace_file
 from quorate.core.errors import StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 
-FORMAT = 1
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
 _CHECKSUM = "checksum"
 Kind = TypeVar("Kind")
@@ -32,11 +32,11 @@ class DamagedDocument(StartupError):
     """The file is there and is not what was written."""
 
 
-def write_document(path: Path, document: Any) -> None:
+def write_document(path: Path, document: Any, level: int = FEATURE_LEVEL_MIN) -> None:
     """Replace the file at `path` by `document`, atomically and durably; raises `OSError` and leaves the old one.
 
-    Only its owner can read it."""
-    content = {"format": FORMAT, **msgspec.to_builtins(document)}
+    Only its owner can read it. Programs that do not support the feature level `level` refuse it."""
+    content = {"format": level, **msgspec.to_builtins(document)}
     body = json.dumps({**content, _CHECKSUM: _checksum(content)}, indent=1).encode() + b"\n"
     replace_file(path, body)
 
@@ -72,10 +72,10 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
         raise DamagedDocument(f"{what} in {path} is damaged ({error}); {remedy}") from None
     del document[_CHECKSUM]
     found = document.pop("format", None)
-    if found != FORMAT:
+    if found not in range(FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX + 1):
         raise StartupError(
-            f"{path} has format {found!r}, and this version of quorate reads format {FORMAT}; start the version that "
-            "wrote it"
+            f"{path} was written by a newer version of Quorate: it has format {found!r}, and this version reads "
+            f"formats up to {FEATURE_LEVEL_MAX}. Use the version that wrote it, or a later one"
         )
     return document
 

@@ -195,11 +195,11 @@ class NodeProcess:
         clock, rng = self._clock, SystemRng()
         transport = self._make_transport(clock, scheduler, rng)
         node = self._make_node(engine, transport, clock, scheduler, rng)
-        transport.attach(node)
         if self._supervised:
             name = self._standing.identity.name
             self._supervision = Supervision(name, self._events.emit, scheduler, transport.cut_off)
         self._check_store(node)
+        self._follow_level(node, transport)
         node.on_refused = lambda reason: self._on_refused(node, reason)
         ready = asyncio.Event()
         node.start(ready.set)
@@ -234,6 +234,27 @@ class NodeProcess:
             backups.stop()
         await copy.written()
         node.stop()  # Last: the hash trees that it saves must stay true.
+
+    def _follow_level(self, node: Node, transport: TcpTransport) -> None:
+        """Keep older programs away from the directory and the peer port, before anything of a new level is written.
+
+        The file is written on the event loop, once for each level: the node's next batch must not overtake it.
+        """
+        required = self._standing.identity.feature_level
+        transport.require_level(required)
+
+        def follow() -> None:
+            nonlocal required
+            level = node.view.metadata.level
+            if level > required:
+                required = level
+                transport.require_level(level)
+                try:
+                    self._directory.require_level(level)
+                except StartupError as error:
+                    node.on_disk_failed(StorageError(str(error)))
+
+        node.watch_ring(lambda _ring: follow())
 
     def _follow_ring(self, node: Node, transport: TcpTransport) -> RingCopy:
         """Have each newer ring written down, and its secrets used; and certificates that were renewed."""
@@ -286,6 +307,7 @@ class NodeProcess:
             own=self._standing.own,
             on_departed=lambda: self._on_departed(node),
         )
+        transport.attach(node)
         return node
 
     def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:

@@ -232,6 +232,8 @@ SERIES: tuple[Series, ...] = (
     Series("quorate_ring_version", "gauge", "Version of the ring that this node uses.",
            _one(lambda facts: facts.report["ring_version"]), (),
            "Different between nodes for long: some of them cannot reach each other."),
+    Series("quorate_feature_level", "gauge", "Feature level of the cluster, as this node knows it.",
+           _one(lambda facts: facts.report["feature_level"])),
     Series("quorate_partitions_owned", "gauge", "Partitions whose first replica is on this node.",
            _one(lambda facts: facts.partitions_owned)),
     Series("quorate_members", "gauge", "Members of the cluster.", _one(lambda facts: facts.members)),

@@ -248,6 +248,11 @@ class PeerConnection:
         return self._handshake.peer_incarnation
 
     @property
+    def level(self) -> int:
+        """The highest feature level that both sides support; 0 before the peer's hello."""
+        return self._handshake.version
+
+    @property
     def greeting(self) -> bytes:
         """What the peer said of its store, once it is authenticated."""
         return self._handshake.peer_greeting

@@ -131,6 +131,13 @@ class TcpTransport:
         for connection in [one for one in self._open if dropped and one.member not in self._roster.members]:
             connection.end(None)
 
+    def require_level(self, level: int) -> None:
+        """Refuse programs that do not support this feature level, and close the connections with them."""
+        if level > self._identity.wire_version_min:
+            self._identity = replace(self._identity, wire_version_min=level)
+            for connection in [one for one in self._open if one.level < level]:
+                connection.end(None)
+
     def use_tls(self, tls: PeerTls) -> None:
         """For connections that begin from now on."""
         self._tls = self._listener.tls = tls

@@ -84,6 +84,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
     "config": _second({b"SET": Need.ACTION}, Need.ADMIN),
     "kv.secret": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.level": _second({b"SHOW": Need.ADMIN}, Need.ACTION),
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.restore": _second({b"RECORDS": Need.ADMIN}, Need.ACTION),

@@ -45,9 +45,9 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from quorate.core.errors import CallerError, PeerError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.limits import KIB, MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
 from quorate.core.ranges import Count, Number, Text
-from quorate.core.wire.version import WIRE_VERSION, WIRE_VERSION_MIN
 
 if TYPE_CHECKING:
     from quorate.core.ports import Rng
@@ -89,8 +89,9 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     http_address: Text
     software: Annotated[str, msgspec.Meta(max_length=SOFTWARE_CHARACTERS_MAX)]
     """Version of the program."""
-    wire_version: Count = WIRE_VERSION
-    wire_version_min: Count = WIRE_VERSION_MIN
+    wire_version: Count = FEATURE_LEVEL_MAX
+    """The highest feature level that the program supports."""
+    wire_version_min: Count = FEATURE_LEVEL_MIN
     lacks_writes: bool = False
     """Its copies are being filled, or others have hints for it."""
 

@@ -26,9 +26,10 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable, majority
 from quorate.core.errors import CallerError, PeerError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.limits import SLOTS
 from quorate.core.membership.ring_consensus import RING_BYTES_MAX, RingValue
-from quorate.core.ranges import Hash, Text
+from quorate.core.ranges import Hash, Small, Text
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.regions import (
     TOGETHER,
@@ -64,6 +65,16 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """What members accept from each other, the newest last: two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
     """By name (see `core.users`)."""
+    raised_level: Small | msgspec.UnsetType = msgspec.UNSET
+    """Not encoded at the first level: old and new programs must encode a cluster's first ring to the same bytes."""
+
+    @property
+    def level(self) -> int:
+        """The cluster's feature level."""
+        return FEATURE_LEVEL_MIN if self.raised_level is msgspec.UNSET else self.raised_level
+
+    def at_level(self, level: int) -> ClusterMetadata:
+        return replace(self, raised_level=msgspec.UNSET if level == FEATURE_LEVEL_MIN else level)
 
     def public(self) -> ClusterMetadata:
         """These without what only members may know."""
@@ -180,6 +191,8 @@ def of_value(value: RingValue) -> ClusterMetadata:
         metadata = _decode(value.body)
     except (ValueError, RecursionError) as error:
         raise PeerError(f"the ring that was told of cannot be read: {error}") from error
+    if not FEATURE_LEVEL_MIN <= metadata.level <= FEATURE_LEVEL_MAX:
+        raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
     ring = metadata.ring
     if (ring.cluster_id, ring.version, voters(ring)) != (value.cluster_id, value.version, value.voters):
         raise PeerError("a ring that was told of is not the one that its envelope says")

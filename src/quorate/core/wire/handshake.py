@@ -61,11 +61,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.core.errors import PeerError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.ring.ring import Member
 from quorate.core.ring.secrets import ACCEPTED_MAX
 from quorate.core.ring.transition import Departed
 from quorate.core.wire.framing import Body
-from quorate.core.wire.version import WIRE_VERSION, WIRE_VERSION_MIN
 
 MAGIC: Final = "quorate"
 NONCE_BYTES: Final = 32
@@ -126,8 +126,10 @@ class Identity(msgspec.Struct, frozen=True):
     id: str
     """UUID, 32 hexadecimal digits."""
     name: str
-    wire_version: int = WIRE_VERSION
-    wire_version_min: int = WIRE_VERSION_MIN
+    wire_version: int = FEATURE_LEVEL_MAX
+    """The highest feature level that its program supports."""
+    wire_version_min: int = FEATURE_LEVEL_MIN
+    """The feature level of its cluster: it refuses programs that do not support it."""
     incarnation: int = 0
     """Of its store; 0: it has none."""
     wall_ms: int = 0
@@ -224,7 +226,7 @@ class Handshake:
         self.peer_cluster_id = ""
         """Of the peer's hello; proven once `peer` is set."""
         self.version = 0
-        """The wire version that both understand, once `peer` is set."""
+        """The highest feature level that both support, once the peer's hello has arrived."""
         self.peer_incarnation = 0
         """Of its hello; proven once `peer` is set."""
         self.peer_wall_ms = 0
@@ -346,10 +348,11 @@ class Handshake:
         if hello.magic != MAGIC or len(hello.nonce) != NONCE_BYTES:
             raise self._refused(RefusalCode.PROTOCOL, "this is not a Quorate hello")
         if max(hello.wire_version_min, ours.wire_version_min) > min(hello.wire_version, ours.wire_version):
+            older, newer = (hello, ours) if hello.wire_version < ours.wire_version_min else (ours, hello)
             raise self._refused(
                 RefusalCode.WIRE_VERSION,
-                f"{_printable(hello.name)} speaks wire versions {hello.wire_version_min} to {hello.wire_version}, "
-                f"{ours.name} speaks {ours.wire_version_min} to {ours.wire_version}: upgrade the older one",
+                f"{_printable(newer.name)} needs feature level {newer.wire_version_min}, and the version of Quorate on "
+                f"{_printable(older.name)} supports only level {older.wire_version}. Upgrade {_printable(older.name)}",
             )
 
     def _check_cluster(self, hello: Hello) -> None:

@@ -11,6 +11,7 @@ from quorate.core.causality.actor import epoch_of, member_of
 from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, cells_of_type, expiry_ms_of
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.core.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
 from quorate.core.record import TOMBSTONE, Actor, Cells, decode_record
@@ -101,6 +102,8 @@ class Inspection:
             "reason": reason,
             "not_ready_because": self._lacking(),
             "version": self._version,
+            "feature_level": self._view.metadata.level,
+            "feature_level_max": FEATURE_LEVEL_MAX,
             "uptime_s": round((now_ms - self._started_ms) / 1000, 1),
             "ring_version": self._view.version,
             "in_flight_requests": self._load.in_flight,
@@ -184,6 +187,7 @@ class Inspection:
                     {
                         "cluster_id": ring.cluster_id,
                         "ring_version": ring.version,
+                        "feature_level": self._view.metadata.level,
                         "partitions": ring.partitions,
                         "seen_by": self._peers.names([self._ports.number])[0],
                         "members": members,

@@ -26,6 +26,7 @@ from quorate.node.ring.departure import Departure
 from quorate.node.ring.forks import RingForks
 from quorate.node.ring.gossip import GossipRounds
 from quorate.node.ring.keeper import RingKeeper
+from quorate.node.ring.level_changes import LevelChanges
 from quorate.node.ring.plan_driver import UNASKED, PlanDriver
 from quorate.node.ring.plan_filling import PlanFilling
 from quorate.node.ring.reachable_members import on_reachable_ask
@@ -91,6 +92,7 @@ class RingService:
         self.buckets = BucketChanges(ports, view, peers, rings, decisions)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
+        self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
         rings.on_adopted = self._on_ring

@@ -1,0 +1,25 @@
+"""KV.LEVEL: how `quorate level` shows and raises the cluster's feature level."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from quorate.api.resp.commands.command import ADMIN, Command
+from quorate.core.errors import CallerError
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+
+def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.LEVEL SHOW`, `KV.LEVEL RAISE`."""
+    action = arguments[1].upper()
+    if action == b"SHOW":
+        connection.store.feature_level(connection.pending_reply().tell)
+    elif action == b"RAISE":
+        connection.store.raise_feature_level(connection.pending_reply().tell)
+    else:
+        raise CallerError("KV.LEVEL takes SHOW or RAISE")
+
+
+COMMANDS = [Command("kv.level", kv_level, 2, 2, "Show or raise the cluster's feature level", ADMIN, group="kv")]

@@ -1,0 +1,20 @@
+"""The feature level: the newest formats that the nodes of a cluster may store and send.
+
+The ring carries the level. A node writes nothing that a program of that level cannot read, so old and new programs work
+side by side, and a node can go back to its old program. An operator raises the level once all members support the next
+one (`node.ring.level_changes`). From then on the handshake refuses older programs, and older programs refuse the data
+directories (`server.data_directory`). A level is never lowered, and a new cluster starts at the highest.
+
+    1   Quorate 0.1
+    2   Quorate 0.2
+
+To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
+keep reading the old form. Programs send the range of levels that they accept as their wire version.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FEATURE_LEVEL_MIN: Final = 1
+FEATURE_LEVEL_MAX: Final = 2
