@@ -13,22 +13,25 @@ from pathlib import Path
 
 import pytest
 
-import quorate
+from quorate.cli.link import Link
+from quorate.core.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
+from tests.settled import eventually, wait_for_all
 
 RECORDS = 300
 
 
 def _wait_with_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
     begin()
-    cluster.node(3).kill()
-    write(cluster)
+    with Link(cluster.address(2)) as link:
+        wait_for_all(link, names=("n1", "n2", "n3"))
+        cluster.node(3).kill()
+        write(cluster)
+        eventually("n2 keeps hints", lambda: bool(hints_document(link.document("KV.STATUS"))["nodes"]["n2"]["homes"]))
 
 
 def _deliver_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
-    begin()
-    cluster.node(3).kill()
-    write(cluster)
+    _wait_with_hints(cluster, begin)
     cluster.node(3).start()
 
 
@@ -85,8 +88,7 @@ def test_nothing_happens_after_stopped(
 
 
 def write(cluster: Cluster) -> None:
-    """Clients choose coordinators by key, so each node coordinates some of these puts, and keeps hints for them."""
-    with quorate.connect(cluster.address(1), timeout_ms=5_000) as client:
-        bucket = client.bucket("b")
+    """Write through n2, because the coordinator keeps the hints. A client would prefer the fastest node."""
+    with Link(cluster.address(2), patience_ms=30_000) as link:
         for number in range(RECORDS):
-            bucket.put(f"k{number}", b"v")
+            link.command("KV.PUT", f"b:k{number}", "v", write=True)
