@@ -28,6 +28,7 @@ from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
+from tests.programs import need
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
 hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=None)
@@ -57,6 +58,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for item in items:
             if item.get_closest_marker("sources"):
                 item.add_marker(skip)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for marker in item.iter_markers("needs"):
+        need(*marker.args)
 
 
 def pipe() -> tuple[BinaryIO, BinaryIO]:

@@ -13,11 +13,11 @@ from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-from tests.browser.browser import Page, browser, needs_chromium
+from tests.browser.browser import Page, browser
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, free_base_port, run_cli
 from tests.integration.test_up import Up
 
-pytestmark = [pytest.mark.integration, needs_chromium]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
 MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>"
 LOST = ("net::ERR_CONNECTION_REFUSED", "net::ERR_CONNECTION_RESET")

@@ -30,11 +30,14 @@ exec setpriv --no-new-privs --bounding-set=-all --inh-caps=-all "$@" --data "$da
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make namespaces"),
-    pytest.mark.skipif(
-        bool(subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode),
-        reason="this machine allows no namespaces, or has no `ip`",
-    ),
+    pytest.mark.needs("ip", "unshare", "setpriv"),
 ]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def namespaces_are_allowed() -> None:
+    if subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
+        pytest.skip("this machine allows no namespaces")
 
 
 def health_check() -> str:

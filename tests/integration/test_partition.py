@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import shutil
 import socket
 import subprocess
 from collections import Counter
@@ -31,6 +30,7 @@ from quorate.core.ring.ring import Member
 from quorate.server.cluster_file import found_cluster, write_cluster_file
 from quorate.server.data_directory import new_id
 from tests.conftest import Cluster
+from tests.programs import need
 from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home
 
 pytestmark = pytest.mark.integration
@@ -92,8 +92,9 @@ class Side:
 @pytest.fixture
 def sides() -> Iterator[tuple[Side, Side]]:
     """Two connected namespaces; skips the test where they cannot be had."""
-    if os.geteuid() != 0 or shutil.which("ip") is None:
-        pytest.skip("network namespaces need root and iproute2")
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces need root")
+    need("ip")
     left, right = Side(f"ql{os.getpid()}", 1), Side(f"qr{os.getpid()}", 2)
     try:
         try:

@@ -24,6 +24,7 @@ from redis.cluster import RedisCluster
 
 from quorate.api.resp.commands.refused import REASONS
 from tests.conftest import EVENT_TIMEOUT_S, free_base_port
+from tests.programs import need
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -217,9 +218,7 @@ def test_redis_py_goes_on_when_a_node_dies(mortal_cluster: RunningCluster, proto
 
 
 def run(*arguments: str | int) -> str:
-    name = str(arguments[0])
-    if shutil.which(name) is None:
-        pytest.skip(f"{name} is not installed")
+    need(str(arguments[0]))
     done = subprocess.run([str(argument) for argument in arguments], capture_output=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.decode()

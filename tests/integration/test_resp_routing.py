@@ -6,7 +6,6 @@ With three nodes every node holds every key, so nothing is ever forwarded; five 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 
@@ -84,9 +83,8 @@ def test_any_name_is_routed_by_redis_py_and_comes_back_from_scan(five: Cluster) 
         assert names <= found
 
 
+@pytest.mark.needs("redis-benchmark")
 def test_redis_benchmark_is_never_forwarded(five: Cluster) -> None:
-    if shutil.which("redis-benchmark") is None:
-        pytest.skip("redis-benchmark is not installed")
     before, requests = forwards(five), 2000
     subprocess.run(
         ["redis-benchmark", "--cluster", "-p", str(port(five, 3)), "-t", "set,get", "-n", str(requests), "-c", "10",

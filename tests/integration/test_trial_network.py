@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, closing
@@ -17,7 +16,7 @@ from quorate_testing.trials.ground import Skipped, command
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.regional_network import RegionalNetwork, parse_delays
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft", "tc")]
 
 PORT = 7000
 TRIES = 20
@@ -171,8 +170,6 @@ def test_nothing_is_left_behind() -> None:
 
 
 def test_what_the_machine_lacks_is_a_reason_to_skip(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    if shutil.which("ip") is None:
-        pytest.skip("there is no program `ip` on this machine")
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr("os.geteuid", lambda: 0)
     with pytest.raises(Skipped, match="no program `ip`"), namespaces(2):

@@ -21,6 +21,7 @@ from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.judgement import open_stores, stored_in
 from quorate_testing.trials.nemesis import NEMESES
 from quorate_testing.trials.run import Options, Report, run_trial
+from tests.programs import need
 
 pytestmark = pytest.mark.integration
 
@@ -35,6 +36,8 @@ def run(trial: str, cycles: int = 1, **options: Any) -> Report:
 @pytest.mark.slow
 @pytest.mark.parametrize("trial", NEMESES)
 def test_a_trial_finds_nothing(trial: str) -> None:
+    if trial == "network":
+        need("ip", "nft", "tc")
     report = run(trial, CYCLES.get(trial, 1))
     if not report.cycles and report.skipped:
         pytest.skip(report.skipped[0])

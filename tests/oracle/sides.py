@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import subprocess
 import time
@@ -12,12 +11,10 @@ from typing import Any, Protocol
 from quorate.api.resp.server import RespServer
 from quorate.core.buckets import BucketProperties
 from tests.oracle.replies import Replies
+from tests.programs import find
 from tests.unit.resp_session import FakeTransport, command
 from tests.unit.small_cluster import SmallCluster
 
-REDIS = shutil.which("redis-server") or shutil.which("redis-check-rdb")
-"""They are one program, which goes by the name that it is called. The second comes without a service."""
-INSTALL_REDIS = "Redis 7 is not installed (Debian's package redis-tools or redis-server)"
 TIMEOUT_S = 30
 TURNS_MAX = 10_000
 PARTITIONS = 4
@@ -37,12 +34,11 @@ class RedisProcess:
     """A Redis that has no port and writes no files."""
 
     def __init__(self, folder: Path) -> None:
-        assert REDIS is not None, INSTALL_REDIS
         self._path = folder / "redis.sock"
         options = {"port": "0", "unixsocket": str(self._path), "save": "", "dir": str(folder)}
         arguments = [part for name, value in options.items() for part in (f"--{name}", value)]
         self._process = subprocess.Popen(
-            ["redis-server", *arguments], executable=REDIS, stdout=subprocess.PIPE, cwd=folder
+            ["redis-server", *arguments], executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder
         )
         assert self._process.stdout is not None
         log = []

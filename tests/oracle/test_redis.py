@@ -12,9 +12,8 @@ import pytest
 
 from tests.oracle.episodes import COMMANDS_EACH, Connect, first_mismatch, random_episode, shortened
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES, REFUSED, REFUSED_ALWAYS
-from tests.oracle.sides import INSTALL_REDIS, REDIS
 
-pytestmark = [pytest.mark.foreign, pytest.mark.skipif(REDIS is None, reason=INSTALL_REDIS)]
+pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
 COMMANDS = int(os.environ.get("ORACLE_COMMANDS", "100000"))
 KNOWN_SEED = 7

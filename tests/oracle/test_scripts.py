@@ -16,13 +16,12 @@ from quorate.api.resp.isolation import may_be_isolated
 from tests.oracle.comparisons import Comparison, about_as_long_ms, equal
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES
-from tests.oracle.sides import INSTALL_REDIS, REDIS
 from tests.oracle.test_transactions import LIFETIME_MIN
 from tests.oracle.words import Line
 
 pytestmark = [
     pytest.mark.foreign,
-    pytest.mark.skipif(REDIS is None, reason=INSTALL_REDIS),
+    pytest.mark.needs("redis-server"),
     pytest.mark.parametrize("connect", ["none"], indirect=True),
 ]
 

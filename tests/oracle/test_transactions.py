@@ -11,9 +11,8 @@ from tests.oracle.comparisons import Comparison, about_as_long_ms, as_many, equa
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
 from tests.oracle.known import COMPARED, LINES
 from tests.oracle.replies import Error
-from tests.oracle.sides import INSTALL_REDIS, REDIS
 
-pytestmark = [pytest.mark.foreign, pytest.mark.skipif(REDIS is None, reason=INSTALL_REDIS)]
+pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
 EPISODES = 20
 BATCHES_EACH = 30

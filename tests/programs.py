@@ -1,0 +1,46 @@
+"""Programs outside Python that some tests need.
+
+A test whose program is missing is skipped. With `CI=true` it fails if `.ci/run` installs that program: a run that
+silently leaves out the dashboard or the comparison with Redis must not count as green.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from typing import Final
+
+import pytest
+
+PACKAGES: Final = {
+    "chromium": "chromium",
+    "chromedriver": "chromium-driver",
+    "ip": "iproute2",
+    "nft": "nftables",
+    "promtool": "prometheus",
+    "redis-benchmark": "redis-tools",
+    "redis-cli": "redis-tools",
+    "redis-server": "redis-tools",
+    "tc": "iproute2",
+}
+"""The programs that `.ci/run` installs, with their Debian packages."""
+_OTHER_NAMES: Final = {
+    "chromium": ("chromium-browser", "google-chrome"),
+    "redis-server": ("redis-check-rdb",),  # The same program under another name, from a package without a service.
+}
+
+
+def find(program: str) -> str | None:
+    """The path of a program, or None if it is not installed."""
+    return next(filter(None, map(shutil.which, (program, *_OTHER_NAMES.get(program, ())))), None)
+
+
+def need(*programs: str) -> None:
+    """Skip or fail the running test unless all programs are installed. The marker `needs` calls this."""
+    missing = [program for program in programs if find(program) is None]
+    for program in missing:
+        if program in PACKAGES:
+            stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+            stop(f"{program} is not installed (on Debian: apt install {PACKAGES[program]})")
+    if missing:
+        pytest.skip(f"not installed: {', '.join(missing)}")

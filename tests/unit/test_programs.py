@@ -1,0 +1,41 @@
+"""A missing program skips a test on a developer's machine, and fails it in CI."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.programs import PACKAGES, need
+
+STOPS = (pytest.fail.Exception, pytest.skip.Exception)
+
+
+@pytest.fixture(autouse=True)
+def empty_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("CI", "true")
+
+
+def outcome(*programs: str) -> str:
+    try:
+        need(*programs)
+    except STOPS as stop:
+        return type(stop).__name__
+    return "Ran"
+
+
+@pytest.mark.parametrize("program", PACKAGES)
+def test_a_missing_program_fails_only_in_ci(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert outcome("etcd", program) == "Failed"
+    monkeypatch.delenv("CI")
+    assert outcome(program) == "Skipped"
+
+
+def test_a_program_that_ci_does_not_install_is_skipped_there_too() -> None:
+    assert outcome("etcd") == "Skipped"
+
+
+def test_a_program_is_found_under_another_name(tmp_path: Path) -> None:
+    (tmp_path / "redis-check-rdb").touch(mode=0o755)
+    assert outcome("redis-server") == "Ran"
