@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 
 import click
 
+from quorate import __version__
 from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, Ended, exit_code
@@ -124,7 +125,7 @@ def _command_of_another_package(name: str) -> click.Command:
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
-@click.version_option(package_name="quorate", message=f"%(prog)s %(version)s ({BUILD})")
+@click.version_option(__version__, message=f"%(prog)s %(version)s ({BUILD})")
 def cli() -> None:
     """Quorate: a distributed key-value store that stays writable when nodes fail.
 

@@ -1,0 +1,105 @@
+"""Something of everything that a release can store, and the check that it is all still there."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+import redis
+
+from tests.releases.application import DAY_S
+from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
+from tests.releases.installed import CURRENT, Release
+
+SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
+USER_PASSWORD = "the-password-of-the-shop"
+
+TYPED = [
+    # (writes, read, its reply)
+    (["HSET {} a 1 b 2 c 3", "HDEL {} b", "HINCRBY {} c 4"], "HMGET {} a b c", [b"1", None, b"7"]),
+    (["SADD {} a b", "SREM {} b"], "SMEMBERS {}", {b"a"}),
+    (["ZADD {} 1.5 a 2 b", "ZINCRBY {} 3 a"], "ZSCORE {} a", 4.5),
+    (["SET {} 40", "INCRBY {} 5", "DECRBY {} 3"], "GET {}", b"42"),
+    (["PFADD {} a b c"], "PFCOUNT {}", 3),
+    (["INCR {}", f"EXPIRE {{}} {DAY_S}", "INCR {}"], "GET {}", b"2"),
+    (["HSET {} a 1", f"EXPIRE {{}} {DAY_S}"], "HLEN {}", 1),
+]
+"""In both kinds of bucket. The last two have a lifetime."""
+DECIDED = [(["RPUSH {} a b c", "LPOP {}"], "LRANGE {} 0 -1", [b"b", b"c"]), (["SET {} me NX"], "GET {}", b"me")]
+"""Only in `conflicts=none` buckets."""
+
+
+class Contents:
+    """Stores the contents with `release` when it is created."""
+
+    def __init__(self, nodes: Deployment, release: Release) -> None:
+        self.configure(nodes, release)
+        self.has_types = nodes.attempt(release, "bucket", "set", "locks", "conflicts=none").returncode == 0
+        """The first release had only plain values: no types, no users and no backups."""
+        self._contexts = run_application(nodes, release, "store")
+        self._values = run_application(nodes, release, "read")
+        assert len(self._values) == 59 and len(self._values["carts/'siblings'"]) == 2
+        if self.has_types:
+            nodes.run(release, "user", "set", "shop", "--read", "carts", QUORATE_NEW_PASSWORD=USER_PASSWORD)
+            with nodes.redis(1) as db:
+                for key, (writes, _, _) in self._typed().items():
+                    for write in writes:
+                        db.execute_command(*write.format(key).split())
+
+    @staticmethod
+    def configure(nodes: Deployment, release: Release) -> None:
+        nodes.run(release, "bucket", "set", "sessions", *(f"{k}={str(v).lower()}" for k, v in SESSIONS.items()))
+
+    def check_plain_values(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
+        assert run_application(nodes, client, "read", node=node) == self._values
+        with nodes.redis(node) as db:
+            assert_lives_a_day(db, "carts:mortal", "sessions:alice")
+            assert db.ttl("carts:text") == -1 and db.get("carts:deleted") is None
+
+    def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
+        self.check_plain_values(nodes, client, node)
+        with nodes.redis(node) as db:
+            properties = json.loads(db.execute_command("KV.BUCKET", "sessions"))
+            assert {name: properties[name] for name in SESSIONS} == SESSIONS
+            for key, (writes, read, reply) in self._typed().items() if self.has_types else ():
+                assert db.execute_command(*read.format(key).split(), keys=[key]) == reply, writes
+                if any(write.startswith("EXPIRE") for write in writes):
+                    assert_lives_a_day(db, key)
+                else:
+                    assert db.ttl(key) == -1, writes
+
+    def check(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
+        self.check_data(nodes, client, node)
+        if self.has_types:
+            with nodes.redis(node, "shop", USER_PASSWORD) as shop:
+                assert shop.get("carts:text") == "Grüße".encode()
+
+    def check_changes(self, nodes: Deployment) -> None:
+        """What the old release wrote can be changed. This alters the contents, so it comes last."""
+        assert run_application(nodes, CURRENT, "overwrite", self._contexts) == {"kept": ["after"], "merged": ["after"]}
+        if self.has_types:
+            with nodes.redis(1) as db:
+                assert [db.incr("types:3"), db.incr("locks:3")] == [43, 43]
+                assert [db.getset("types:3", 0), db.incr("types:3")] == [b"43", 1]
+                assert not db.set(f"locks:{len(TYPED) + 1}", "you", nx=True)
+
+    @staticmethod
+    def _typed():
+        merging = {f"types:{number}": one for number, one in enumerate(TYPED)}
+        return merging | {f"locks:{number}": one for number, one in enumerate(TYPED + DECIDED)}
+
+
+def assert_lives_a_day(db: redis.Redis, *keys: str) -> None:
+    for key in keys:
+        assert DAY_S - 3_600 < db.ttl(key) <= DAY_S, key
+
+
+def run_application(nodes: Deployment, release: Release, task: str, given: object = None, node: int = 1):
+    command = [release.bin / "python", Path(__file__).with_name("application.py"), nodes.address(node), task]
+    done = subprocess.run(
+        command, input=json.dumps(given), env=nodes.environment,
+        capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, f"{task} with the client of {release}: {done.stderr}"
+    return json.loads(done.stdout)

@@ -1,0 +1,67 @@
+"""What users stored with a release opens, whole, in this version: data directories, exports and backups."""
+
+from __future__ import annotations
+
+import shutil
+
+from tests.releases.application import BUCKETS
+from tests.releases.contents import Contents
+from tests.releases.installed import CURRENT
+from tests.settled import eventually
+
+
+def test_data_directories_open_after_a_full_stop(nodes, release):
+    nodes.found(release, 3)
+    contents = Contents(nodes, release)
+    nodes.join(release, 4)
+    ring = nodes.document(release, "ring")
+    nodes.stop(4)
+    hinted = [f"hinted:{number}" for number in range(20)]
+    with nodes.redis(1) as db:
+        for key in hinted:
+            db.set(key, "v")
+    eventually("hints are stored for n4", lambda: nodes.document(release, "hints")["hints"])
+    hints = nodes.document(release, "hints")["hints"]
+    nodes.stop(3, kill=True)
+    nodes.stop()
+
+    nodes.start(CURRENT, 1, 2, 3)
+    assert nodes.document(CURRENT, "hints")["hints"] >= hints
+    nodes.start(CURRENT, 4)
+    eventually("the hints are delivered", lambda: not nodes.document(CURRENT, "hints")["hints"])
+    assert ring.items() <= {**nodes.document(CURRENT, "ring"), "version": ring["version"]}.items()
+    contents.check(nodes, node=4)
+    with nodes.redis(4) as db:
+        assert db.mget(hinted) == [b"v"] * len(hinted)
+
+    nodes.run(CURRENT, "level", "raise", "--yes")
+    nodes.stop(2, kill=True)
+    contents.check(nodes, client=release, node=3)
+    contents.check_changes(nodes)
+
+
+def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
+    def begin_again():
+        nodes.stop()
+        shutil.rmtree(nodes.path / "data")
+        nodes.found(CURRENT, 1)
+
+    nodes.found(release, 1)
+    contents = Contents(nodes, release)
+    for bucket in BUCKETS:
+        nodes.run(release, "export", bucket, f"{bucket}.jsonl")
+    if contents.has_types:
+        nodes.run(release, "backup", nodes.path / "backups")
+
+    begin_again()
+    contents.configure(nodes, CURRENT)
+    for bucket in BUCKETS:
+        nodes.run(CURRENT, "import", bucket, f"{bucket}.jsonl")
+    contents.check_plain_values(nodes)
+
+    if contents.has_types:
+        begin_again()
+        nodes.run(CURRENT, "backup", "verify", nodes.path / "backups")
+        nodes.run(CURRENT, "restore", nodes.path / "backups")
+        contents.check_data(nodes)
+        contents.check_changes(nodes)
