@@ -1,6 +1,6 @@
 """Software that expects Redis, with the packages that its tests install, and what Quorate refuses of it.
 
-docs/redis.md has a row for each. The tests are functions of the programs in `programs/`.
+docs/use/redis.md has a row for each. The tests are functions of the programs in `programs/`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _TEST = re.compile(r"^(?:export )?(?:async )?(?:def|function) (test_\w+)\(", re.
 @dataclass(frozen=True)
 class Software:
     title: str
-    """As docs/redis.md has it."""
+    """As docs/use/redis.md has it."""
     program: str
     """Its file in `programs/`."""
     packages: str
@@ -38,7 +38,7 @@ WATCH = "WATCH needs a bucket without conflicts"
 WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH)
 """What works in buckets without conflicts."""
 
-_DJANGO = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
+DJANGO = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
 _FLASK = (
     "Flask==3.1.3 blinker==1.9.0 cachelib==0.17.2 click==8.5.1 itsdangerous==2.2.0 Jinja2==3.1.6 MarkupSafe==3.0.4 "
     "Werkzeug==3.1.9 redis==8.2.1 "
@@ -53,10 +53,10 @@ _PYDANTIC = (
 )
 
 SOFTWARE = [
-    Software("Django's cache", "django_cache.py", _DJANGO, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
-    Software("Django's sessions", "django_sessions.py", _DJANGO, {"test_cache": SET_NX}),
+    Software("Django's cache", "django_cache.py", DJANGO, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
+    Software("Django's sessions", "django_sessions.py", DJANGO, {"test_cache": SET_NX}),
     Software(
-        "django-redis", "django_redis.py", _DJANGO + "django-redis==7.0.0", {"test_add": SET_NX, "test_lock": SET_NX}
+        "django-redis", "django_redis.py", DJANGO + "django-redis==7.0.0", {"test_add": SET_NX, "test_lock": SET_NX}
     ),
     Software("Flask-Session", "flask_session.py", _FLASK + "Flask-Session==0.8.0 msgspec==0.23.0"),
     Software("Flask-Caching", "flask_caching.py", _FLASK + "Flask-Caching==2.5.1", {"test_add": SETNX}),

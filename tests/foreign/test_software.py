@@ -6,6 +6,8 @@ packages, against a node of a cluster.
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -13,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import clusters
+from tests.conftest import MakeCluster, clusters
 from tests.foreign.installing import installed
-from tests.foreign.software import SOFTWARE, WITHOUT_CONFLICTS, Software
+from tests.foreign.software import DJANGO, SOFTWARE, WITHOUT_CONFLICTS, Software
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -68,6 +70,39 @@ def test_software(conflicts: str, port: str, software: Software, test: str) -> N
     if refusal is None:
         assert done.returncode == 0, done.stdout
     else:
-        assert done.returncode, f"{test} works now: remove it from `refused`, and from docs/redis.md"
+        assert done.returncode, f"{test} works now: remove it from `refused`, and from docs/use/redis.md"
         assert refusal in done.stdout, done.stdout
         pytest.xfail(refusal)
+
+
+def test_the_django_settings_of_the_manual(make_cluster: MakeCluster) -> None:
+    """With the page's buckets and user, the cache and sessions work, and clearing the cache spares the sessions."""
+    page = (HERE.parents[1] / "docs" / "use" / "redis.md").read_text(encoding="utf-8")
+    section = page.partition("\n## Django\n")[2].partition("\n## ")[0]
+    cluster = make_cluster()
+    for command in re.findall(r"^quorate (bucket .*)$", section, re.MULTILINE):
+        assert cluster.cli(*command.split()).returncode == 0
+    [command] = re.findall(r"^quorate (user set .*)$", section, re.MULTILINE)
+    user = json.loads(cluster.cli(*command.split(), "--json").stdout)
+    [settings] = re.findall(r"^```python\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    program = f"""{settings.replace("127.0.0.1:7401", cluster.address())}
+CACHES["default"]["LOCATION"] = "redis://{command.split()[2]}:{user["password"]}@{cluster.address()}"
+SECRET_KEY = "secret"
+
+import django.conf
+django.conf.settings.configure(**{{name: value for name, value in globals().items() if name.isupper()}})
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import cache
+
+session = SessionStore()
+session["user"] = "ann"
+session.create()
+cache.set("page", "text")
+assert cache.get("page") == "text"
+cache.clear()
+assert cache.get("page") is None
+assert SessionStore(session.session_key)["user"] == "ann"
+"""
+    python = installed(DJANGO, for_node=False) / "bin" / "python"
+    done = subprocess.run([python, "-I", "-c", program], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stderr

@@ -1,14 +1,13 @@
-"""What README.md and some pages of docs/ show is what happens: their transcripts and snippets run on a real cluster.
+"""The examples of README.md and docs/use/ run on a real cluster, page by page, and print what the pages show.
 
-Ports, contexts, ids and times differ from run to run and are masked; everything else is compared.
+A `console` block is a transcript. A `python` block is a program if a block with its output follows. An `sh` block
+is run if it only sets bucket properties. Contexts, ids and times differ from run to run and are masked.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -19,43 +18,21 @@ from typing import NamedTuple
 import pytest
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
+from tests.programs import need
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 ROOT = Path(__file__).parents[2]
-README = (ROOT / "README.md").read_text(encoding="utf-8")
-CLIENTS = (ROOT / "docs" / "clients.md").read_text(encoding="utf-8")
-REDIS = (ROOT / "docs" / "redis.md").read_text(encoding="utf-8")
-HTTP = (ROOT / "docs" / "http.md").read_text(encoding="utf-8")
-RANGES = (ROOT / "docs" / "ranges.md").read_text(encoding="utf-8")
-OPERATIONS = [(ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("commands.md", "healing.md")]
-
-
-def blocks(page: str) -> list[tuple[str, str]]:
-    """(kind, text) of what stands between fences."""
-    return re.findall(r"^```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-
-
-def programs(page: str) -> list[tuple[str, str]]:
-    """(program, what it prints): the block after it."""
-    found = blocks(page)
-    return [(text, found[index + 1][1]) for index, (kind, text) in enumerate(found) if kind == "python"]
-
-
-CONSOLE = [text for page in (README, *OPERATIONS) for kind, text in blocks(page) if kind == "console"]
-PYTHON = programs(README)
-FIRST_COMMAND = "make run"
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs" / "use").glob("*.md"))]
 MASKS = (
-    (r"(?m)^ *(n\d+)( +\d+ +\d+ +(?:[\d.e+]+ / [\d.e+]+ / [\d.e+]+|–)){2} *$", r"\1 REQUESTS"),
-    (r"(?<= )(\d+\.\d+ ms|–)(?= )", "LATENCY"),
-    (r"\d+/s(?= )", "RATE"),
-    (r"\bAZ[\w-]{30,}", "CONTEXT"),
-    (r"\b[0-9a-f]{32}\b", "ID"),
+    (r"\bAZ[\w-]{14,}", "CONTEXT"),
+    (r"\b[0-9a-f]{8}-[0-9a-f]+\b", "REQUEST"),
+    (r"\b[0-9a-f]{16}\b", "HASH"),
     (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
-    (r"\b\d+(\.\d)? (s|min)\b", "UPTIME"),
-    (r"(?<![\d.])\d+%", "FREE"),
-    (r"─+", "─"),
+    (r"\w{3}, \d\d \w{3} \d{4} [\d:]{8} GMT", "DATE"),
 )
+PRELUDE = 'exec 2>&1; redis-cli() { command redis-cli --no-raw "$@"; }\n'
+"""Makes the output of a script look as it does in a terminal."""
 
 
 class Running(NamedTuple):
@@ -94,47 +71,31 @@ def on_ports_of(text: str, base_port: int) -> str:
     return re.sub(r"\b7([456]0\d)\b", lambda found: str(base_port + int(found[1]) - 400), text)
 
 
-def masked(text: str) -> list[str]:
-    """The lines of `text` that are not blank, without what differs from run to run."""
-    for pattern, mask in MASKS:
-        text = re.sub(pattern, mask, text)
-    return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
+def blocks(page: str) -> list[tuple[str, str]]:
+    """The language and the text of each fenced block."""
+    return re.findall(r"^```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
 
 
 def steps(block: str) -> list[tuple[str, str]]:
-    """The commands of a transcript, each with the output that it claims."""
+    """The commands of a transcript, each with the output that it shows."""
     found = re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE)
     assert "".join(f"$ {command}\n{output}" for command, output in found) == block, "nothing is left out"
     return found
 
 
-def test_the_readme_has_what_is_tested_here() -> None:
-    assert len(CONSOLE) >= 7
-    assert len(PYTHON) == 1 and len(programs(CLIENTS)) == 11 and len(programs(REDIS)) == 1
-    assert len(programs(RANGES)) == 1 and sum(kind == "console" for kind, _ in blocks(RANGES)) == 1
-    assert steps(CONSOLE[0])[0][0] == FIRST_COMMAND
+def masked(text: str) -> list[str]:
+    """The lines of `text` that are not blank, without the parts that differ from run to run."""
+    for pattern, mask in MASKS:
+        text = re.sub(pattern, mask, text)
+    return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
 
 
-def test_a_cluster_announces_itself_as_shown(running: Running) -> None:
-    _, shown = steps(CONSOLE[0])[0]
-    told = running.announcement.replace(f" --node 127.0.0.1:{running.base_port + 1}", "")  # Not the default port here.
-    assert masked(told) == masked(on_ports_of(shown, running.base_port))
-
-
-@pytest.mark.parametrize("block", CONSOLE[1:], ids=lambda block: steps(block)[-1][0][:40])
-def test_transcripts(running: Running, block: str) -> None:
-    if "redis-cli" in block and not shutil.which("redis-cli"):
-        pytest.skip("redis-cli is not installed")
-    check_transcript(running, block)
-
-
-def check_transcript(running: Running, block: str) -> None:
-    block = on_ports_of(block, running.base_port)
-    script = "exec 2>&1\n" + "".join(
-        f"{command}\nstatus=$?; printf '\\036'; (exit $status)\n" for command, _ in steps(block)
-    )
+def shell(running: Running, script: str) -> str:
+    """Run a script that must succeed, and return its output."""
+    if "redis-cli" in script:
+        need("redis-cli")
     done = subprocess.run(
-        ["bash", "-c", script],
+        ["bash", "-c", PRELUDE + script],
         cwd=running.folder,
         env={
             **ENVIRONMENT,
@@ -146,73 +107,20 @@ def check_transcript(running: Running, block: str) -> None:
         check=False,
         text=True,
     )
-    outputs = done.stdout.split("\036")
-    for (command, shown), output in zip(steps(block), outputs, strict=False):
-        assert masked(output) == masked(shown), command
-    assert len(outputs) == len(steps(block)) + 1
+    assert done.returncode == 0, done.stdout
+    return done.stdout
 
 
-def test_the_program_of_the_tour_continues_its_transcript(running: Running) -> None:
-    [(program, shown)] = PYTHON
-    check_transcript(running, CONSOLE[1])
-    check_program(running, program, shown)
-
-
-def test_the_update_of_the_tour_works_on_a_new_key(running: Running) -> None:
-    [(program, _)] = PYTHON
-    head, _, rest = program.partition("    got = ")
-    [update] = [line for line in rest.splitlines() if ".update(" in line]
-    check_program(running, head + update.replace("alice", "newcomer"), "{'tea': 1}\n")
-
-
-def test_ranges(running: Running) -> None:
-    [(program, shown)] = programs(RANGES)
-    check_program(running, program, shown)
-    [transcript] = [text for kind, text in blocks(RANGES) if kind == "console"]
-    if not shutil.which("redis-cli"):
-        pytest.skip("redis-cli is not installed")
-    check_transcript(running, transcript)
-
-
-@pytest.mark.parametrize(
-    ("program", "shown"),
-    programs(CLIENTS) + programs(REDIS),
-    ids=[
-        "asynchronous",
-        "types",
-        "collections",
-        "text",
-        "time limits",
-        "forks",
-        "cancelled tasks",
-        "siblings",
-        "conditions",
-        "idempotency keys",
-        "locks",
-        "redis-py",
-    ],
-)
-def test_python_snippets(running: Running, program: str, shown: str) -> None:
-    check_program(running, program, shown)
-
-
-@pytest.mark.slow
-def test_the_pages_work_one_after_the_other(running: Running) -> None:
-    """None stores another type under a name that another page uses."""
-    transcripts = [text for page in (README, HTTP) for kind, text in blocks(page) if kind == "console"]
-    commands = [command for text in transcripts for command, _ in steps(text)]
-    lines = [line for line in commands if re.match(r"curl|\w+=\$|quorate (put|get)|redis-cli", line)]
-    script = on_ports_of("\n".join(lines), running.base_port)
-    for program, _ in programs(CLIENTS):
-        script += f"\n{shlex.quote(sys.executable)} -c {shlex.quote(on_ports_of(program, running.base_port))}"
-    path = f"{running.folder / '.venv' / 'bin'}:{os.environ['PATH']}"
-    done = subprocess.run(
-        ["bash", "-c", f"exec 2>&1\n{script}\n{script}"],
-        env={**ENVIRONMENT, "PATH": path, "QUORATE_NODE": f"127.0.0.1:{running.base_port + 1}"},
-        stdout=subprocess.PIPE, timeout=2 * EVENT_TIMEOUT_S, check=False, text=True,
-    )  # fmt: skip
-    assert "{'member': 'true', 'phone': '5551234'}" in done.stdout
-    assert not re.search(".*(?:wrong-type|WRONGTYPE|Traceback|WrongType).*", done.stdout), done.stdout
+def check_transcript(running: Running, block: str) -> None:
+    found = steps(on_ports_of(block, running.base_port))
+    outputs = shell(running, "".join(f"{command}\nprintf '\\036'\n" for command, _ in found)).split("\036")
+    for (command, shown), output in zip(found, outputs[:-1], strict=True):
+        expected, actual = masked(shown), masked(output)
+        if output.startswith("HTTP/"):  # The pages leave out irrelevant headers.
+            headers = masked(output.partition("\n\n")[0])[1:]
+            actual = [line for line in actual if line in expected or line not in headers]
+            expected, actual = sorted(expected), sorted(actual)
+        assert actual == expected, command
 
 
 def check_program(running: Running, program: str, shown: str) -> None:
@@ -221,9 +129,24 @@ def check_program(running: Running, program: str, shown: str) -> None:
         capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True, env=ENVIRONMENT,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
-    # The order of a merged dict's members is that of its siblings, which no one promises.
-    assert [sorted(line.split()) for line in words(done.stdout)] == [sorted(line.split()) for line in words(shown)]
+    assert masked(done.stdout) == masked(shown), program
 
 
-def words(text: str) -> list[str]:
-    return re.sub(r"[{},:']", " ", text).splitlines()
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_examples(running: Running, page: Path) -> None:
+    found = blocks(page.read_text(encoding="utf-8"))
+    assert found
+    for (language, text), following in zip(found, [*found[1:], None], strict=True):
+        if language == "console":
+            check_transcript(running, text)
+        elif language == "python" and following and not following[0]:
+            check_program(running, text, following[1])
+        elif language == "python":
+            assert "print(" not in text, "show the output of this program"
+        elif language == "sh" and all(line.startswith("quorate bucket set ") for line in text.splitlines()):
+            shell(running, f"set -e\n{text}")
+
+
+def test_the_commands_that_a_new_cluster_suggests_work(running: Running) -> None:
+    suggested = re.findall(r"^  (\S+ (?:put|get|-c) .*)$", running.announcement, re.MULTILINE)
+    assert masked(shell(running, "\n".join(["set -e", *suggested]))) == ["CONTEXT", '{"milk": 1}OK']

@@ -1,4 +1,4 @@
-"""Where Quorate differs from Redis on purpose, and why. docs/redis.md shows the same table."""
+"""Where Quorate differs from Redis on purpose. docs/use/redis.md explains each difference."""
 
 from __future__ import annotations
 
@@ -8,19 +8,16 @@ from dataclasses import dataclass
 @dataclass(frozen=True)
 class Difference:
     commands: str
-    """As the document has it."""
-    in_quorate: str
+    """The first cell of its row in the page."""
     refused: str = ""
     """Lines as in `families/`: commands that Quorate refuses, which change nothing."""
     conditional: bool = False
-    """They are refused only in buckets with conflicts."""
+    """They are refused only in always-writable buckets."""
 
 
 DIFFERENCES = [
     Difference(
         "`SET … NX`, `SET … XX`, `SETNX`, `HSETNX`, `RENAMENX`, `EXPIRE … NX`, `XX`, `GT`, `LT`",
-        "Only in [buckets without conflicts](#conditions). In others, two clients could both be told that their "
-        "condition was met.",
         """
         SET key value NX
         SET key value XX
@@ -36,24 +33,22 @@ DIFFERENCES = [
     ),
     Difference(
         "`MSETNX`",
-        "Of one key only: two keys never change in one step.",
         """
         MSETNX key value key value
         """,
     ),
+    Difference("`MULTI`, `MSET`"),
     Difference(
         "`WATCH`, [scripts](#scripts)",
-        "Only in [buckets without conflicts](#transactions).",
         """
         WATCH key
         EVAL value 1 key
         """,
         conditional=True,
     ),
-    Difference("functions", "Refused. Use a script.", "FCALL value 0"),
+    Difference("functions", "FCALL value 0"),
     Difference(
         "lists",
-        "Only in [buckets without conflicts](#lists).",
         """
         LPUSH key value
         LRANGE key 0 -1
@@ -62,28 +57,17 @@ DIFFERENCES = [
     ),
     Difference(
         "streams, bitmaps, geospatial indexes",
-        "Refused. The error names an alternative.",
         """
         XADD key * value value
         SETBIT key 1 1
         GEOADD key 1 1 value
         """,
     ),
-    Difference(
-        "keyspace notifications",
-        "There are none, and `CONFIG SET notify-keyspace-events` is refused. [Publish](#publish-and-subscribe) a "
-        "message when you write.",
-    ),
-    Difference(
-        "`INCR` returns each number once",
-        "Two clients [can get the same number](#counters), unless the bucket has no conflicts.",
-    ),
-    Difference("HyperLogLogs", "They are no strings: `GET` refuses them."),
-    Difference("`SELECT`", "There is only database 0."),
-    Difference("`ACL`", "Only `ACL WHOAMI`. [`quorate user`](operations/users.md) adds and changes users."),
-    Difference("`FLUSHALL ASYNC`, `FLUSHDB ASYNC`", "They reply when all keys are deleted."),
-    Difference(
-        "wrong arguments",
-        "They are refused before the key is read. `GETEX key EX 0` is an error even if the key does not exist.",
-    ),
+    Difference("keyspace notifications"),
+    Difference("`INCR` returns each number once"),
+    Difference("HyperLogLogs"),
+    Difference("`SELECT`"),
+    Difference("`ACL`"),
+    Difference("`FLUSHALL ASYNC`, `FLUSHDB ASYNC`"),
+    Difference("wrong arguments"),
 ]

@@ -1,4 +1,4 @@
-"""The families cover what Quorate supports, and docs/redis.md shows the differences."""
+"""The families cover what Quorate supports, and docs/use/redis.md shows the differences."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from tests.oracle.differences import DIFFERENCES
 from tests.oracle.known import CONDITIONAL, LINES
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "redis.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "use" / "redis.md"
 WITHOUT_DATA = {"connection", "cluster", "server", "kv", "transactions", "scripting", "pubsub"}
 """Groups of commands about the connection and the servers, and those that only Quorate has. Transactions and
 scripts have tests of their own."""
@@ -27,4 +27,4 @@ def test_every_command_on_data_is_compared_with_redis() -> None:
 def test_the_document_lists_the_differences() -> None:
     section = DOCUMENT.read_text(encoding="utf-8").partition("\n## Differences from Redis\n")[2].partition("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|")]
-    assert rows[2:] == [f"| {found.commands} | {found.in_quorate} |" for found in DIFFERENCES]
+    assert [row.split("|")[1].strip() for row in rows[2:]] == [found.commands for found in DIFFERENCES]

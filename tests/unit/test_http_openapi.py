@@ -17,7 +17,7 @@ from quorate.core import documents as core_documents
 from tests.unit.http_session import Session, run
 
 HTTP = Path(problems.__file__).parent
-REFERENCE = Path(__file__).parents[2] / "docs" / "http.md"
+REFERENCE = Path(__file__).parents[2] / "docs" / "use" / "http.md"
 
 
 def openapi() -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""docs/redis.md lists the commands that applications may use, and the options of those that only Quorate has."""
+"""docs/use/redis.md lists the commands that applications may use, and the options of those that only Quorate has."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from quorate.api.resp.commands.command import Command
 from quorate.api.resp.rights import NEEDS, Need
 from tests.foreign.software import SOFTWARE
 
-PAGE: Final = (Path(__file__).parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
+PAGE: Final = (Path(__file__).parents[2] / "docs" / "use" / "redis.md").read_text(encoding="utf-8")
 
 
 def section(title: str) -> str:

@@ -1,4 +1,4 @@
-"""docs/types.md: every row of its table, and what it says below, is executed on the two sides of a partition."""
+"""Every row of the table of types in docs/use/data-model.md is run on the two sides of a partition."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from quorate.core.keyspace import split_name
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
-PAGE: Final = (Path(__file__).parents[2] / "docs" / "types.md").read_text(encoding="utf-8")
-TABLE: Final = [line.strip("|").split("|") for line in PAGE.splitlines() if line.startswith("|")]
+PAGE: Final = (Path(__file__).parents[2] / "docs" / "use" / "data-model.md").read_text(encoding="utf-8")
+SECTION: Final = PAGE.partition("\n## Types\n")[2].partition("\n## ")[0]
+TABLE: Final = [line.strip("|").split("|") for line in SECTION.splitlines() if line.startswith("|")]
 ROWS: Final = [cells[1:] for cells in TABLE[2:]]
 """Without the explanations: the value before, both sides, the result."""
+assert ROWS, "the table was not found"
 HEAL_MS: Final = 5_000
 
 
