@@ -1,6 +1,6 @@
 """A cluster is backed up under load, loses all its directories, and is restored in a new one.
 
-    python benchmarks/backup.py [--keys 1000000] [--nodes 3] [--new-nodes 3] [--rate 1000]
+    python benchmarks/backup.py [--keys 1000000] [--nodes 3] [--new-nodes 3] [--rate 1000] [--seconds 60]
 
 All keys are written once, with values of 50 bytes. Then the cluster is backed up while clients read and write other
 keys at a constant rate; their latency is shown for each second of the backup, and for the seconds before. In the end,
@@ -25,8 +25,8 @@ from local_nodes import QUORATE, Load, Nodes, running, say
 from quorate.server.backups.parts import chosen_backup
 from quorate.server.backups.reader import BackupReader
 
-HEALTHY_S = 15
-LOAD_S = 60
+PREPARATION_S = 4
+"""The load generator writes its keys and warms up before it measures."""
 
 
 def main() -> None:
@@ -35,6 +35,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--new-nodes", type=int, default=3)
     parser.add_argument("--rate", type=int, default=1_000, help="operations a second during the backup")
+    parser.add_argument("--seconds", type=float, default=60, help="of load; the backup begins after a third")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-backup-") as name:
         folder = Path(name)
@@ -43,7 +44,7 @@ def main() -> None:
             keys = ["--keys", str(options.keys), "--value-bytes", "50"]
             Load(nodes.address(), "--workload", "get", "--seconds", "1", "--processes", "2", *keys).finish()
             say(f"wrote {options.keys} keys in {time.monotonic() - began:.0f} s")
-            back_up_under_load(nodes, folder / "backups", options.rate)
+            back_up_under_load(nodes, folder / "backups", options.rate, options.seconds)
         shutil.rmtree(folder / "old")
         with running(folder / "new", options.new_nodes) as nodes:
             restored = command(nodes, "restore", folder / "backups")
@@ -52,13 +53,13 @@ def main() -> None:
         compare(folder / "backups", folder / "again")
 
 
-def back_up_under_load(nodes: Nodes, folder: Path, rate: int) -> None:
+def back_up_under_load(nodes: Nodes, folder: Path, rate: int, seconds: float) -> None:
     load = Load(
         nodes.address(),
-        *("--workload", "mixed", "--rate", str(rate), "--seconds", str(LOAD_S), "--windows", "1"),
+        *("--workload", "mixed", "--rate", str(rate), "--seconds", str(seconds), "--windows", "1"),
         *("--keys", "10000", "--value-bytes", "50", "--bucket", "other"),
     )
-    time.sleep(HEALTHY_S + 10_000 / rate)
+    time.sleep(PREPARATION_S + seconds / 3)
     began = time.time()
     found = command(nodes, "backup", folder)
     ended = time.time()

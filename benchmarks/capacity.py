@@ -1,10 +1,11 @@
-"""What requests cost in processor time, and what keys take on disk: figures for docs/operations/capacity.md.
+"""What requests cost in processor time, and what keys take on disk and in memory.
 
     python benchmarks/capacity.py [--rounds 4] [--seconds 3] [--keys 150000]
 
-Three nodes with n=3 serve gets of 100 bytes: with r=2 and r=1, each with one request per connection, and with the same
-number of requests in flight on a few connections. The ways take turns, so that other load on the machine meets all of
-them alike. What counts is the processor time of all nodes for one get, which does not include the load generator.
+Three nodes with n=3 serve Redis's SET and GET with values of 100 bytes, 64 requests in flight. Ordinary clients have
+one request on each connection, and pipelining clients 16. Requests go to any node, as from clients that do not know the
+ring. The cases take turns, so other load on the machine affects all of them alike. Processor time is that of all nodes,
+without the load generator.
 
 Then one node with n=1 stores keys of 16 bytes with random values, which do not compress, and is stopped.
 """
@@ -17,7 +18,9 @@ import os
 import statistics
 import tempfile
 import time
+from itertools import cycle, islice
 from pathlib import Path
+from typing import Any
 
 import uvloop
 from local_nodes import Nodes, cpu_s, running, say
@@ -25,8 +28,12 @@ from local_nodes import Nodes, cpu_s, running, say
 import quorate.aio
 
 IN_FLIGHT = 64
-KEYS = 1_000
-WAYS = {"one request per connection": 1, "16 requests per connection": 16}
+KEYS = 2_048
+VALUE_BYTES = 100
+DEPTHS = (1, 16)
+"""Requests in flight on each connection."""
+BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "r=1": {"r": 1}, "conflicts=none": {"conflicts": "none"}}
+CASES = (("SET", "default"), ("GET", "default"), ("GET", "r=1"), ("SET", "conflicts=none"), ("GET", "conflicts=none"))
 
 
 def main() -> None:
@@ -41,53 +48,74 @@ def main() -> None:
             uvloop.run(requests(nodes, options.rounds, options.seconds))
         for value_bytes in (100, 1_000):
             with running(Path(folder) / str(value_bytes), 1) as nodes:
+                empty_mib = resident_mib(nodes, 1)
                 uvloop.run(fill(nodes, options.keys, value_bytes))
+                full_mib = resident_mib(nodes, 1)
                 nodes.stop(1)
                 stored = sum(file.stat().st_size for file in nodes.plan.path.rglob("*.sst"))
-            say(f"values of {value_bytes} bytes: {stored / options.keys:.0f} bytes on disk for each key")
+            say(
+                f"{options.keys} values of {value_bytes} bytes: {stored / options.keys:.0f} bytes on disk and "
+                f"{(full_mib - empty_mib) * 2**20 / options.keys:.0f} in memory per key; resident {full_mib:.0f} MiB"
+            )
 
 
 async def requests(nodes: Nodes, rounds: int, seconds: float) -> None:
-    async with quorate.aio.connect(nodes.address()) as db:
-        for r in (1, 2):
-            bucket = db.bucket(f"r{r}")
-            await bucket.set(n=3, r=r, w=2)
-            for key in range(KEYS):
-                await bucket.put(str(key), os.urandom(100))
-    found: dict[tuple[str, int], list[tuple[float, float]]] = {}
+    async with quorate.aio.connect(nodes.address(), timeout_ms=10_000) as db:
+        for kind, settings in BUCKETS.items():
+            bucket = db.bucket(bucket_name(kind))
+            await bucket.configure(n=3, **settings)
+            await asyncio.gather(*(bucket.put(str(key), os.urandom(VALUE_BYTES)) for key in range(KEYS)))
+    found: dict[tuple[str, str, int], list[tuple[float, float, int]]] = {}
     for _ in range(rounds):
-        for way, depth in WAYS.items():
-            for r in (2, 1):
-                found.setdefault((way, r), []).append(await get_for_a_while(nodes, f"r{r}", depth, seconds))
-    for (way, r), results in found.items():
-        cpu_us, rate = (statistics.median(each) for each in zip(*results, strict=True))
-        span = f"{min(results)[0]:.1f} to {max(results)[0]:.1f}"
-        say(f"get, r={r}, {way}: {cpu_us:.1f} µs of the nodes' processor time ({span}), {rate:.0f} per second")
+        for depth in DEPTHS:
+            for command, kind in CASES:
+                result = await measure(nodes, command, bucket_name(kind).encode(), depth, seconds)
+                found.setdefault((command, kind, depth), []).append(result)
+    for (command, kind, depth), results in found.items():
+        cpu_us, rates, errors = zip(*results, strict=True)
+        say(
+            f"{command} {kind:14} {depth:2} per connection: {statistics.median(rates):6.0f} per second, "
+            f"{statistics.median(cpu_us):.0f} µs each ({min(cpu_us):.0f} to {max(cpu_us):.0f}), {sum(errors)} errors"
+        )
 
 
-async def get_for_a_while(nodes: Nodes, bucket: str, depth: int, seconds: float) -> tuple[float, float]:
-    """(processor time of all nodes per get in µs, gets per second) with `depth` requests in flight per connection."""
+def bucket_name(kind: str) -> str:
+    return "capacity-" + kind.replace("=", "-")
+
+
+async def measure(nodes: Nodes, command: str, bucket: bytes, depth: int, seconds: float) -> tuple[float, float, int]:
+    """(processor time of all nodes per request in µs, requests per second, errors)"""
     until = time.monotonic() + seconds
+    connections = IN_FLIGHT // depth
+    value = [os.urandom(VALUE_BYTES)] if command == "SET" else []
+    done = errors = 0
 
-    async def client(number: int) -> int:
+    async def client(number: int) -> None:
+        nonlocal done, errors
         host, _, port = nodes.address(1 + number % 3).rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
-        done = key = 0
+        # Each connection has its own keys, so writes do not compete.
+        names = [b"%b:%d" % (bucket, key) for key in range(number, KEYS, connections)]
+        commands = cycle([encoded(command.encode(), name, *value) for name in names])
         while time.monotonic() < until:
+            writer.write(b"".join(islice(commands, depth)))
             for _ in range(depth):
-                key = (key + 7919) % KEYS
-                writer.write(b"GET %b:%d\r\n" % (bucket.encode(), key))
-            for _ in range(depth):
-                header = await reader.readuntil(b"\r\n")
-                assert header == b"$100\r\n", header
-                await reader.readexactly(102)
-            done += depth
+                line = await reader.readuntil(b"\r\n")
+                if line == b"$%d\r\n" % VALUE_BYTES:
+                    await reader.readexactly(VALUE_BYTES + 2)
+                elif line != b"+OK\r\n":
+                    errors += 1
+                    continue
+                done += 1
         writer.close()
-        return done
 
     before, began = used_s(nodes), time.monotonic()
-    done = sum(await asyncio.gather(*(client(number) for number in range(IN_FLIGHT // depth))))
-    return (used_s(nodes) - before) / done * 1e6, done / (time.monotonic() - began)
+    await asyncio.gather(*(client(number) for number in range(connections)))
+    return (used_s(nodes) - before) / max(done, 1) * 1e6, done / (time.monotonic() - began), errors
+
+
+def encoded(*words: bytes) -> bytes:
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
 async def fill(nodes: Nodes, keys: int, value_bytes: int) -> None:

@@ -1,10 +1,10 @@
-"""Compare Quorate with another program, in turns, so that both see the same machine in the same minutes.
+"""Measure Quorate as a ratio to a bare quorum store (`bare_store.py`), in interleaved rounds.
 
-    python benchmarks/compare.py --against "python floor.py --seconds 10" [--rounds 5] [--seconds 10]
+    python benchmarks/compare.py [--rounds 5] [--seconds 10] [--concurrency 64]
 
-Each round runs `quorate bench` against a fresh three-node cluster (rocksdb, durability os, free ports) and then the
-other command, which prints JSON lines with the same fields: phase, ops_per_s, p50_ms, p99_ms, p999_ms. At the end: the
-medians of each phase, and the ratios. Ratios are what carries over from one machine to another.
+Each round runs `quorate bench` on a new cluster of three nodes, and the bare store with the same load. They take turns
+at going first, so both see the same machine in the same minutes. Prints the medians and their ratios. Ratios carry over
+to another machine better than absolute figures do.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import shlex
-import socket
 import statistics
 import subprocess
 import sys
@@ -20,13 +19,17 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from local_nodes import Load, free_base_port, running, say
+
 FIELDS = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms")
-Rounds = dict[str, list[dict[str, Any]]]
+BARE_STORE = Path(__file__).with_name("bare_store.py")
+Phases = list[dict[str, Any]]
+Rounds = dict[str, Phases]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", required=True, help="the other command; prints a JSON line per phase")
+    parser.add_argument("--against", help="a command to run instead of the bare store; prints the same JSON lines")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--concurrency", type=int, default=64)
@@ -36,43 +39,39 @@ def main() -> None:
     options = parser.parse_args()
     ours: Rounds = {}
     theirs: Rounds = {}
+    sides = [("quorate", run_quorate, ours), ("other" if options.against else "bare", run_other, theirs)]
     for number in range(1, options.rounds + 1):
-        collect(ours, run_quorate(options), f"round {number} quorate")
-        collect(theirs, run(shlex.split(options.against)), f"round {number} other  ")
+        for name, measure, rounds in sides:
+            collect(rounds, measure(options), f"round {number} {name:7}")
+        sides.reverse()
     report(ours, theirs)
 
 
-def run_quorate(options: argparse.Namespace) -> list[dict[str, Any]]:
-    """One round against a cluster of its own."""
-    port = free_base_port()
-    with tempfile.TemporaryDirectory(prefix="quorate-compare-") as folder:
-        command = [sys.executable, "-m", "quorate.cli.main", "up", "--json", "--port", str(port)]
-        command += ["--data", str(Path(folder) / "data"), "--engine", options.engine]
-        # To a file: a pipe that nobody reads would fill up.
-        with (Path(folder) / "log").open("wb") as log:
-            cluster = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
-        assert cluster.stdout is not None
-        try:
-            for line in cluster.stdout:
-                if json.loads(line)["event"] == "ready":
-                    break
-            else:
-                raise SystemExit("the cluster did not start; see: " + " ".join(command))
-            bench = [sys.executable, "-m", "quorate.cli.main", "bench", "--json", "--node", f"127.0.0.1:{port + 1}"]
-            for name in ("seconds", "concurrency", "value_bytes", "keys"):
-                bench += [f"--{name.replace('_', '-')}", str(getattr(options, name))]
-            return run(bench)
-        finally:
-            cluster.terminate()
-            cluster.communicate()
+def run_quorate(options: argparse.Namespace) -> Phases:
+    with (
+        tempfile.TemporaryDirectory(prefix="quorate-compare-") as folder,
+        running(Path(folder) / "data", 3, options.engine) as nodes,
+    ):
+        last, earlier = Load(nodes.address(), *load_options(options)).finish()
+        return [*earlier, last]
 
 
-def run(command: list[str]) -> list[dict[str, Any]]:
+def run_other(options: argparse.Namespace) -> Phases:
+    if options.against:
+        command = shlex.split(options.against)
+    else:
+        command = [sys.executable, str(BARE_STORE), "--port", str(free_base_port() + 1), *load_options(options)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True)
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
 
-def collect(rounds: Rounds, phases: list[dict[str, Any]], title: str) -> None:
+def load_options(options: argparse.Namespace) -> list[str]:
+    """The options that both load generators get."""
+    names = ("seconds", "concurrency", "value_bytes", "keys")
+    return [f"--{name.replace('_', '-')}={getattr(options, name)}" for name in names]
+
+
+def collect(rounds: Rounds, phases: Phases, title: str) -> None:
     for phase in phases:
         rounds.setdefault(phase["phase"], []).append(phase)
         say(f"{title}  {phase['phase']:4} " + "  ".join(f"{field} {phase[field]}" for field in FIELDS))
@@ -81,32 +80,20 @@ def collect(rounds: Rounds, phases: list[dict[str, Any]], title: str) -> None:
 
 
 def report(ours: Rounds, theirs: Rounds) -> None:
-    say("\nmedians and ratios (quorate / other)")
-    for phase in ours:
-        if phase not in theirs:
-            continue
+    say(f"\n{'medians':14} {'quorate':>10} {'other':>10}")
+    for phase in (phase for phase in ours if phase in theirs):
         for field in FIELDS:
-            mine = statistics.median(result[field] for result in ours[phase])
-            other = statistics.median(result[field] for result in theirs[phase])
-            say(f"{phase:4} {field:9} {mine:>10.2f} {other:>10.2f}   ratio {mine / other if other else 0:.3f}")
+            mine, other = ([result[field] for result in side[phase]] for side in (ours, theirs))
+            ratios = [ratio(*pair) for pair in zip(mine, other, strict=True)]
+            medians = statistics.median(mine), statistics.median(other)
+            say(
+                f"{phase:4} {field:9} {medians[0]:>10.2f} {medians[1]:>10.2f}   ratio {ratio(*medians):.2f}"
+                f" (single rounds: {min(ratios):.2f} to {max(ratios):.2f})"
+            )
 
 
-def free_base_port(nodes: int = 3) -> int:
-    """A base port whose client, HTTP and peer ports for `nodes` nodes are free now."""
-    for base in range(20_000, 30_000, 300):
-        if all(is_free(base + offset + node) for offset in (0, 100, 200) for node in range(1, nodes + 1)):
-            return base
-    raise SystemExit("no free ports between 20000 and 30000")
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) != 0
-
-
-def say(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
+def ratio(mine: float, other: float) -> float:
+    return mine / other if other else float("inf")
 
 
 if __name__ == "__main__":

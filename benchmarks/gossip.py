@@ -1,6 +1,6 @@
-"""What gossip costs and how fast it is, against the number of nodes: the figures and the plot in docs/membership.md.
+"""What gossip costs and how fast it is, against the number of nodes.
 
-    PYTHONPATH=. python benchmarks/gossip.py [--changes 20] [--svg docs/images/gossip.svg]
+    PYTHONPATH=. python benchmarks/gossip.py [--changes 20]
 
 No sockets and no clocks: the production code for gossip, rounds in a seeded order, every message encoded and counted.
 In a round each node talks with one other. The same arguments give the same figures everywhere.
@@ -9,9 +9,7 @@ In a round each node talks with one other. The same arguments give the same figu
 from __future__ import annotations
 
 import argparse
-import math
 import sys
-from pathlib import Path
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -37,13 +35,10 @@ class Figures(NamedTuple):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--changes", type=int, default=20)
-    parser.add_argument("--svg", type=Path, default=Path("docs/images/gossip.svg"))
     options = parser.parse_args()
     healthy = [measure(size, 0.0, options.changes) for size in SIZES]
     lossy = [measure(size, LOSS, options.changes) for size in SIZES]
     write_table(healthy, lossy)
-    options.svg.parent.mkdir(parents=True, exist_ok=True)
-    options.svg.write_text(plot(healthy, lossy))
 
 
 def measure(size: int, loss: float, changes: int) -> Figures:
@@ -87,69 +82,6 @@ def write_table(healthy: list[Figures], lossy: list[Figures]) -> None:
 
 def say(line: str) -> None:
     sys.stdout.write(line + "\n")
-
-
-# --- the plot: two panels over log2(nodes), drawn by hand so that it needs nothing installed ---
-
-WIDTH, HEIGHT, LEFT, TOP, PANEL_WIDTH, PANEL_HEIGHT = 860, 340, 60, 50, 340, 230
-INKS = ("#1f6feb", "#d1242f", "#57606a")
-Series = tuple[str, list[float]]
-
-
-def plot(healthy: list[Figures], lossy: list[Figures]) -> str:
-    rounds: list[Series] = [
-        ("a newer ring", [figures.ring_rounds for figures in healthy]),
-        ("a newer ring, 20% of messages lost", [figures.ring_rounds for figures in lossy]),
-        ("log₂ n", [math.log2(size) for size in SIZES]),
-    ]
-    sizes: list[Series] = [
-        ("a quiet round", [figures.quiet_bytes for figures in healthy]),
-        ("one change, in all its rounds", [figures.change_bytes for figures in healthy]),
-    ]
-    return "\n".join(
-        [
-            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" width="{WIDTH}" height="{HEIGHT}" '
-            'font-family="system-ui, sans-serif" font-size="12" fill="#24292f">',
-            "<title>Gossip against the number of nodes</title>",
-            f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#ffffff"/>',
-            *panel(LEFT, "Rounds until all nodes know", rounds),
-            *panel(LEFT + PANEL_WIDTH + 80, "Bytes sent by each node", sizes),
-            "</svg>\n",
-        ]
-    )
-
-
-def panel(left: float, title: str, series: list[Series]) -> list[str]:
-    step = nice_step(max(value for _, values in series for value in values) / 4)
-    top_value = step * math.ceil(max(value for _, values in series for value in values) / step)
-    bottom = TOP + PANEL_HEIGHT
-
-    def across(place: int) -> float:
-        return left + PANEL_WIDTH * place / (len(SIZES) - 1)
-
-    def up(value: float) -> float:
-        return bottom - PANEL_HEIGHT * value / top_value
-
-    parts = [f'<text x="{left}" y="22" font-size="14" font-weight="600">{title}</text>']
-    for line in range(round(top_value / step) + 1):
-        y = up(line * step)
-        parts.append(f'<path d="M{left} {y:.1f}h{PANEL_WIDTH}" stroke="#d8dee4"/>')
-        parts.append(f'<text x="{left - 8}" y="{y + 4:.1f}" text-anchor="end">{line * step:g}</text>')
-    for place, size in enumerate(SIZES):
-        parts.append(f'<text x="{across(place):.1f}" y="{bottom + 18}" text-anchor="middle">{size}</text>')
-    parts.append(f'<text x="{left + PANEL_WIDTH / 2}" y="{bottom + 38}" text-anchor="middle">nodes</text>')
-    for rank, (name, values) in enumerate(series):
-        ink, dash = INKS[rank], ' stroke-dasharray="4 4"' if name.startswith("log") else ""
-        points = " ".join(f"{across(place):.1f},{up(value):.1f}" for place, value in enumerate(values))
-        parts.append(f'<polyline points="{points}" fill="none" stroke="{ink}" stroke-width="2"{dash}/>')
-        parts.append(f'<text x="{left + 10}" y="{TOP + 14 + 17 * rank}" fill="{ink}">{name}</text>')
-    return parts
-
-
-def nice_step(rough: float) -> float:
-    """The smallest of 1, 2, 5, 10, 20, … that is not below `rough`."""
-    power = 10.0 ** math.floor(math.log10(rough))
-    return next(power * factor for factor in (1, 2, 5, 10) if power * factor >= rough)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -17,16 +18,18 @@ from typing import Any
 from quorate.cli.hints import hints_document
 from quorate.cli.link import Link
 from quorate.cli.local_cluster import plan_cluster
-from quorate.core.errors import QuorateError, StartupError
+from quorate.core.errors import QuorateError
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
+FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))
+"""Where the search for free ports begins."""
 
 
 class Nodes:
     """Nodes 1 to `count` on loopback."""
 
-    def __init__(self, path: Path, count: int, engine: str) -> None:
-        self.plan = plan_on_free_ports(path, count, engine)
+    def __init__(self, path: Path, count: int, engine: Any) -> None:
+        self.plan = plan_cluster(path, count, free_base_port(count), engine)
         self.members = self.plan.cluster.ring.members
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -123,14 +126,22 @@ class Nodes:
         raise SystemExit(f"a node did not start; see the logs in {self.plan.path}")
 
 
-def plan_on_free_ports(path: Path, count: int, engine: Any) -> Any:
-    for base in range(20_000, 30_000, 300):
+def free_base_port(nodes: int = 3) -> int:
+    """A base port whose client, HTTP and peer ports for `nodes` nodes are free now."""
+    for base in range(FIRST_PORT, min(FIRST_PORT + 10_000, 65_000), 300):
+        if all(is_free(base + offset + node) for offset in (0, 100, 200) for node in range(1, nodes + 1)):
+            return base
+    raise SystemExit(f"no free ports from {FIRST_PORT} on; set BENCHMARK_PORT to another port")
+
+
+def is_free(port: int) -> bool:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            return plan_cluster(path, count, base, engine)
-        except StartupError as error:
-            if "is in use" not in str(error):
-                raise
-    raise SystemExit("no free ports between 20000 and 30000")
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        return True
 
 
 @contextmanager

@@ -28,10 +28,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from local_nodes import QUORATE, Load, plan_on_free_ports
+from local_nodes import QUORATE, Load, free_base_port
 
 from quorate.cli.hints import hints_document
 from quorate.cli.link import Link
+from quorate.cli.local_cluster import plan_cluster
 from quorate.core.errors import QuorateError
 from quorate.core.wire.address import split_address
 
@@ -46,7 +47,7 @@ class Fleet:
     """Processes by the names of their nodes: founding members, and those that join."""
 
     def __init__(self, path: Path) -> None:
-        self.plan = plan_on_free_ports(path, 3, "rocksdb")
+        self.plan = plan_cluster(path, 3, free_base_port(), "rocksdb")
         self.base = split_address(self.plan.cluster.ring.members[0].client_address)[1] - 1
         self.clients = {member.name: member.client_address for member in self.plan.cluster.ring.members}
         self._commands = {member.name: self.plan.start_command(member) for member in self.plan.cluster.ring.members}

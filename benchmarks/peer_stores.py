@@ -23,8 +23,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from compare import free_base_port
-from local_nodes import QUORATE, running
+from local_nodes import QUORATE, free_base_port, running
 
 SOURCES = Path(__file__).parent / "peers"
 INSTALLED = Path.home() / ".cache" / "quorate-peers"

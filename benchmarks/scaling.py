@@ -1,6 +1,6 @@
 """Does adding nodes scale? How evenly requests spread, and what one costs, by nodes, by keys and by partitions.
 
-    PYTHONPATH=. python benchmarks/scaling.py [--parts simulated,real,keys,partitions] [--json FILE] [--svg FILE]
+    PYTHONPATH=. python benchmarks/scaling.py [--parts simulated,real,keys,partitions] [--json FILE]
 
 Four parts:
 
@@ -17,8 +17,8 @@ cluster scales is that the nodes' work is even and that CPU time for an operatio
 are as many for each node in clusters of all sizes, for a node that has more to do at once does it cheaper.
 
 Figures go to --json after every step. Parts that are not run are kept as they are in that file, so that they can be run
-one by one; with --parts none it is only shown and drawn. Real clusters keep their data in the folder for temporary
-files (TMPDIR) while they run: with the most keys some gigabytes. The picture needs matplotlib (pip install matplotlib).
+one by one; with --parts none it is only shown. Real clusters keep their data in the folder for temporary
+files (TMPDIR) while they run: with the most keys some gigabytes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ from pathlib import Path
 
 import msgspec
 from scaling_figures import ALLOWED_PERCENT, Figures, Real, Simulated, Spread
-from scaling_plot import draw
 from scaling_real import Load, measure_real
 from scaling_simulated import measure_simulated
 
@@ -57,7 +56,6 @@ def main() -> None:
     write_real("Real processes by nodes", figures.real)
     write_real("By keys", figures.keys)
     write_real("By partitions", figures.partitions)
-    draw(figures, options.svg)
 
 
 def end(number: int, _frame: object) -> None:
@@ -84,7 +82,6 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--in-flight", type=int, default=20, help="requests for each real node")
     parser.add_argument("--engine", default="rocksdb", choices=("rocksdb", "memory"))
     parser.add_argument("--json", type=Path)
-    parser.add_argument("--svg", type=Path, default=Path("docs/images/scaling.svg"))
     return parser.parse_args()
 
 

@@ -26,8 +26,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from compare import free_base_port
-from local_nodes import cpu_s
+from local_nodes import cpu_s, free_base_port
 from scaling_figures import Real, noise_of_choice, noise_of_keys, spread
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
