@@ -13,6 +13,10 @@ Invariants:
 - slot = CRC16 (XMODEM) of the canonical name, or of its `{tag}`, modulo 16384, as in Redis Cluster; that is what
   lets every Redis Cluster client route straight to a coordinator.
 - A storage key starts with its partition, so that a partition is one contiguous range: cheap to stream, hash, drop.
+
+Rejected: `default:alice` as an alias of `alice` (their slots differ); refusing that prefix (Redis software that uses it
+would fail); a leading colon for the default bucket (`:1:alice` would be listed as `1:alice`); no colons in its keys
+(users expect `user:1` to work).
 """
 
 from __future__ import annotations

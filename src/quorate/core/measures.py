@@ -10,6 +10,9 @@ looks, so that nobody pays while nobody does.
 
 Rejected: an HDR histogram (three digits cost twenty times as much for each record in Python, and scrapes could not use
 them); a sample of the last requests (loses exactly the rare slow ones that p99.9 is about).
+
+Only the coordinator measures, from the start of a request to its quorum. Under load it times one request in eight.
+Measuring in each front end too would cost two more clock readings per request.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ The checks are the simulator's (`sim/checkers.py`: D, Z, C, R, F, and dot and re
   several are left, the answer is wrong only if it is wrong with each of them;
 - the final records are read from the stores with the production engine, and each store must hold exactly what its side
   file says (check "store").
+
+Rejected: judging by values alone (contexts cover dots, so values do not show what was replaced), and asking the nodes
+for the dots (they would be their own witnesses). A trial's seed repeats its choices but not its timing, so reproduce a
+finding in the simulator.
 """
 
 from __future__ import annotations

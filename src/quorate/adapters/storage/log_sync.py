@@ -12,6 +12,9 @@ Invariants:
 
 Rejected: a thread pool (syncs of one log queue up behind each other in the kernel anyway), and a lock shared with the
 loop (a queue of the C library needs none, and an idle thread costs nothing).
+
+Also rejected: syncing on the loop's thread (every request would wait for the disk), and in a separate process (no
+faster).
 """
 
 from __future__ import annotations

@@ -30,6 +30,8 @@ Rejected: that tuned limit. It begins at a twentieth and grows by a twentieth, f
 all memtables before it has caught up: then RocksDB holds the writer, and with it the node, for up to sixteen seconds.
 Nor `max_open_files = -1` (all files open, and their indexes outside the cache); direct IO (the page cache is the only
 cache that shrinks under pressure); pipelined writes (one thread writes).
+
+Measured without gain: hash-table memtables, a larger memtable budget, huge pages, and the hyper clock cache.
 """
 
 from __future__ import annotations

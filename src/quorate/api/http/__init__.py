@@ -1,4 +1,4 @@
-"""The HTTP interface: the store for curl, scripts, and browsers (design §1).
+"""The HTTP interface: the store for curl, scripts, and browsers.
 
 Reading path: `routes` (every call, declared once: routing, the parsing of parameters and the OpenAPI document all come
 from there), `server` (what requests share, and the life of one), `connection` (the limits of one client), `guard` (whom

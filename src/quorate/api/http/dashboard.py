@@ -2,6 +2,11 @@
 
 The page may load what this node serves and nothing else, and may not be framed; so even if some text from the store
 were taken for markup one day, it could neither run nor tell anybody.
+
+The files are plain HTML, CSS and ES modules, so the page works offline and the repository holds exactly what runs. It
+polls the public HTTP API once a second while it is visible. Rejected: a framework with a build step (hundreds of
+packages for one page); server-sent events (a connection per page, for the same status); a canvas (no text for screen
+readers).
 """
 
 from __future__ import annotations

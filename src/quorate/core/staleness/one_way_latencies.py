@@ -17,6 +17,13 @@ long without any there are none. Memory is two small histograms for each kind of
 Rejected: halving each round trip (what delays a request is mostly delay of one way; two halves of it hide the tail that
 matters), timestamps in messages (a field in the hottest ones, for offsets that drift), and keeping the samples
 themselves (a tail of one in a thousand takes more of them than a histogram has buckets).
+
+Also rejected: probes (they measure probes), and using the latency of reads for writes (wrong for a bucket that is only
+written).
+
+Other errors of the estimate: drift in the ages of frames and the replica's commit make reads look staler than they are.
+Histogram buckets add up to an eighth of a delay either way. Delays are drawn independently, so reads with larger
+quorums look fresher than they are when whole nodes stall.
 """
 
 from __future__ import annotations

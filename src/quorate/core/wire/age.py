@@ -8,6 +8,9 @@ remaining time is shorter than its age is known to be expired (the paper's deadl
 Clocks drift apart, so the smallest difference may not stand for ever: it rises by `DRIFT` of the time that passes,
 which covers two oscillators and two NTP slews at once. The price is that a queue that stays full is under-reported by
 1 ms a second. Rejected: the minimum over a window (two states to explain, and it forgets the truth all at once).
+
+Also rejected: deadlines by the wall clock (they need synchronised clocks), and pings (they measure the ping, not the
+frame in the queue).
 """
 
 from __future__ import annotations

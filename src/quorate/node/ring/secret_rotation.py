@@ -13,6 +13,8 @@ secrets. So the cluster waits for both, unless an operator says otherwise.
 
 Rejected: a time after which the old pair is dropped by itself (a member may be down for longer, and nobody would know
 why it cannot return).
+
+Also rejected: changing the secret in the configuration (each node would need two restarts, in the right order).
 """
 
 from __future__ import annotations

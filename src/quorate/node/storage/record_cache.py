@@ -13,6 +13,9 @@ forgotten (`clear`).
 
 Rejected: dropping an old generation as a whole. To give back 25,000 records takes ten to twenty milliseconds, in which
 no request is served: of the latencies at the 99.9th percentile those were the ones that came every four seconds.
+
+Also rejected: packing evicted records into one block of memory. It holds more small records, but warms up more slowly
+than RocksDB's block cache, which loads many records with each read.
 """
 
 from __future__ import annotations

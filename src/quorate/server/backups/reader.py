@@ -2,6 +2,12 @@
 
 Hints are data as well. A write that was acknowledged while its replicas were unreachable may be nowhere else, so the
 hints in a part are read beside its records, one stream for each node that they were kept for.
+
+Versions of a key merge as they do between replicas. So the parts need not be from one instant, one part can stand in
+for a damaged one, and the new cluster can have other members and partitions.
+
+Rejected: a backup read through one node (slow, and without tombstones and hints); a central list of the parts (it could
+be lost); a barrier that all nodes pass together (one slow node would hold up all writes).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Hunt planted bugs, each from several first seeds, and write down in how many seeds a check saw it.
 
-    python -m quorate_testing.sim.mutants --ranges 3 --jobs 2 --json docs/reliability/mutants.json
+    python -m quorate_testing.sim.mutants --ranges 3 --jobs 2 --json build/mutants.json
 
 About an hour for all of them on two cores. Exit code 1: one was not caught.
 """
