@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. They expect that nodes are scraped as the job "quorate": see docs/metrics.md.
-# docs/operations/runbook.md explains each alert. "critical": users notice it now. "warning": they will if it stays.
+# Alert rules for Prometheus. They expect that nodes are scraped as the job "quorate": see docs/operate/monitoring.md.
+# That page also explains each alert. "critical": users notice it now. "warning": they will if it stays.
 
 groups:
   - name: quorate

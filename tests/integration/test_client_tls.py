@@ -27,7 +27,7 @@ from tests.background_load import Repeated
 from tests.certificates import Authority
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports, run_cli
 from tests.integration.test_container import health_check
-from tests.integration.test_operators_pages import scripts
+from tests.integration.test_operators_pages import issue_certificates
 from tests.integration.test_reload import Configured
 from tests.integration.test_resp_clients import run as run_foreign
 from tests.integration.test_resp_clients import skip_without_ioredis
@@ -378,9 +378,7 @@ def test_clients_with_certificates(node: Configured, tmp_path: Path) -> None:
 
 def test_the_certificates_of_the_page(node: Configured, tmp_path: Path) -> None:
     """Clients with the strictest checks accept them."""
-    page = Path(__file__).parents[2] / "docs" / "operations" / "tls.md"
-    for script in scripts(page):
-        subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True, capture_output=True)
+    issue_certificates(tmp_path)
     node.write(f'tls_certificate = "{tmp_path / "node.pem"}"\ntls_key = "{tmp_path / "node.key"}"\n')
     node.process.start()
     node.process.wait_for("ready")

@@ -1,4 +1,4 @@
-"""The commands of docs/operations/hosts.md, as they stand there, on four hosts with names and addresses of their own.
+"""The commands that start and grow a cluster, verbatim from docs/operate, on four hosts with their own addresses.
 
 A host is a network namespace, with its own host name and its own /etc/hosts, in which its name leads to 127.0.1.1, as
 on Debian.
@@ -22,9 +22,9 @@ from quorate_testing.trials.namespaces import Namespaces
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, NodeProcess
 from tests.settled import eventually
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft")]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "hosts.md").read_text(encoding="utf-8")
+OPERATE = Path(__file__).parents[2] / "docs" / "operate"
 SET_UP = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'
 
 
@@ -87,8 +87,13 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         net.close()
 
 
+def commands(page: str) -> list[str]:
+    return re.findall(r"^quorate .*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
+
+
 def test_the_page_starts_a_cluster_adds_a_host_and_replaces_a_disk(hosts: Hosts) -> None:
-    start, status, join, accept = re.findall(r"^quorate .*$", PAGE, re.MULTILINE)
+    start, status = commands("install.md")[:2]
+    join, accept = commands("membership.md")[:2]
     for node in [hosts.start(host, start) for host in (1, 2, 3)]:
         node.wait_for("ready")
     eventually("all are up", lambda: hosts.states() == dict.fromkeys(["h1", "h2", "h3"], "up"))

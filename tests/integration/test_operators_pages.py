@@ -1,4 +1,6 @@
-"""Every command in docs/operations runs, in the order of its page, on a cluster of three nodes.
+"""Every `sh` block in docs/operate runs, in the order of its page, on a cluster of three nodes.
+
+`shell` blocks need root or hosts of their own. test_operators_story.py and test_hosts_page.py run the main ones.
 
 The pages show a cluster on 10.0.0.1 to 10.0.0.3 whose nodes run as services. Here, its addresses and paths are replaced
 by those of the cluster under test, and a node is restarted by the test instead of by systemd.
@@ -19,13 +21,15 @@ from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, Cluster, free_base_port
 
 pytestmark = pytest.mark.integration
 
-PAGES: Final = sorted((Path(__file__).parents[2] / "docs" / "operations").glob("*.md"))
+OPERATE: Final = Path(__file__).parents[2] / "docs" / "operate"
+PAGES: Final = sorted(OPERATE.glob("*.md"))
+SECURITY: Final = OPERATE / "security.md"
 RESTART: Final = "sudo systemctl restart quorate"
 PORTS: Final = {"4": "client_address", "5": "http_address", "6": "peer_address"}
 
 
 def scripts(page: Path) -> list[str]:
-    """What a reader would type, block by block; `RESTART` is one by itself."""
+    """What a reader would type, block by block; `RESTART` is a separate script."""
     blocks = re.findall(r"^ *```sh\n(.*?)^ *```$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
     parts = [part.strip() for block in blocks for part in re.split(f"({RESTART})", block)]
     return [part for part in parts if part]
@@ -38,7 +42,7 @@ def here(command: str, cluster: Cluster, etc: Path) -> str:
         return str(getattr(cluster.members[int(found[1] or 1) - 1], PORTS[found[2]]))
 
     command = re.sub(r"\b(?:10\.0\.0\.(\d)|127\.0\.0\.1):7([456])01\b", address, command)
-    command = command.replace("/etc/quorate", str(etc))
+    command = command.replace("/etc/quorate", str(etc)).replace("/backups", str(etc / "backups"))
     return command.replace("/var/lib/quorate", str(cluster.plan.path / "n1"))
 
 
@@ -48,6 +52,13 @@ def with_program(folder: Path) -> dict[str, str]:
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m quorate.cli.main "$@"\n')
     program.chmod(0o755)
     return {**ENVIRONMENT, "PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": os.pathsep.join(sys.path)}
+
+
+def issue_certificates(folder: Path) -> None:
+    """Create ca.pem, node.pem and node.key in `folder`, as the page on security does."""
+    for script in scripts(SECURITY):
+        if script.startswith("openssl"):
+            subprocess.run(["bash", "-ec", script], cwd=folder, capture_output=True, check=True)
 
 
 def test_there_are_commands() -> None:
@@ -72,13 +83,11 @@ def test_commands_run(page: Path, shared_cluster: Cluster, tmp_path: Path) -> No
 
 
 def test_tls_can_be_tried_on_one_computer(tmp_path: Path) -> None:
-    page = Path(__file__).parents[2] / "docs" / "operations" / "tls.md"
     base_port = free_base_port()
     client, http, peer = (f"127.0.0.1:{base_port + offset}" for offset in (1, 101, 201))
     environment = {**with_program(tmp_path), "QUORATE_NODE": client}
-    for script in scripts(page):
-        subprocess.run(["bash", "-ec", script], env=environment, cwd=tmp_path, capture_output=True, check=True)
-    trial = page.read_text(encoding="utf-8").partition("## Try it on one computer")[2].partition("\n## ")[0]
+    issue_certificates(tmp_path)
+    (trial,) = re.findall(r"^```console\n(.*?)^```$", SECURITY.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
     start, *commands = re.findall(r"^\$ (.*)$", trial, re.MULTILINE)
     addresses = f" --client-listen {client} --http-listen {http} --peer-listen {peer}"
     node = subprocess.Popen(["bash", "-c", f"exec {start}{addresses}"], env=environment, cwd=tmp_path,
@@ -92,7 +101,7 @@ def test_tls_can_be_tried_on_one_computer(tmp_path: Path) -> None:
             ).stdout
             for command in commands
         ]  # fmt: skip
-        assert outputs[1:] == [b"hello", b"hello"]
+        assert outputs[-1].decode() == trial.splitlines()[-1]
     finally:
         node.terminate()
         node.communicate(timeout=EVENT_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""What the pages for operators say works in the order in which a cluster needs it: from its first start to a lost host.
+"""The commands in docs/operate take a cluster from its first start to the replacement of a lost host.
 
 Each command is one of the page that is named, word for word. Here, all hosts are one machine, so h1 is 127.0.0.1 with
 ports of its own, and every node is also given a name, its addresses and --yes where a person would type "y".
@@ -16,12 +16,13 @@ from typing import Final
 
 import pytest
 
+import quorate
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, NodeProcess
 from tests.free_ports import free_ports
 
 pytestmark = pytest.mark.integration
 
-DOCS: Final = Path(__file__).parents[2] / "docs"
+DOCS: Final = Path(__file__).parents[2] / "docs" / "operate"
 KINDS: Final = {"74": "client", "75": "http", "76": "peer"}
 SECRET: Final = "a secret that all nodes share"
 ASKS: Final = ("join", "leave", "replace")
@@ -82,18 +83,17 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
     for host in (1, 2, 3):
-        hosts.start(
-            host, "operations/hosts.md", "quorate start --data /var/lib/quorate --peers h1:7601,h2:7601,h3:7601"
-        )
+        hosts.start(host, "install.md", "quorate start --data /var/lib/quorate --peers h1:7601,h2:7601,h3:7601")
     for host in (1, 2, 3):
         hosts.nodes[host].wait_connected({f"h{other}" for other in (1, 2, 3) if other != host})
-    hosts.run("operations/hosts.md", "quorate status --node h1:7401")
+    hosts.run("install.md", "quorate status --node h1:7401")
 
-    hosts.start(4, "operations/hosts.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
+    hosts.start(4, "membership.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
     hosts.nodes[4].wait_for("waiting")
-    hosts.run("operations/hosts.md", "quorate join h4 --node h1:7401")
+    hosts.run("membership.md", "quorate join h4 --node h1:7401")
 
-    hosts.run("../README.md", "quorate put carts alice '{\"milk\": 1}'")
+    with quorate.connect(hosts.address(1, "client")) as db:
+        db.bucket("carts").put("alice", {"milk": 1})
     hosts.run("backup.md", "quorate backup /backups --keep 7")
     hosts.run("backup.md", "quorate backup verify /backups")
     (made,) = (tmp_path / "backups").glob("*Z")
@@ -102,7 +102,7 @@ def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
     assert json.loads(hosts.run("backup.md", "quorate get carts-before alice")) == {"milk": 1}
 
     hosts.nodes[3].kill()
-    hosts.start(5, "operations/hosts.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
+    hosts.start(5, "membership.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
     hosts.nodes[5].wait_for("waiting")
-    hosts.run("healing.md", "quorate replace n3 --by n4 --stopped", n4="n5")
-    assert "h3" not in hosts.run("operations/hosts.md", "quorate status --node h1:7401")
+    hosts.run("failures.md", "quorate replace n3 --by n4 --stopped", n4="n5")
+    assert "h3" not in hosts.run("install.md", "quorate status --node h1:7401")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -17,13 +16,9 @@ from tools.reference import FILES, ROOT, configuration, grafana
 from quorate.adapters.metrics.series import SERIES
 from quorate.server.configuration import NodeConfiguration, load_configuration
 
-OPERATIONS: Final = ROOT / "docs" / "operations"
+OPERATE: Final = ROOT / "docs" / "operate"
 ALERTS: Final = ROOT / "deploy" / "alerts.yaml"
-RUNBOOK: Final = OPERATIONS / "runbook.md"
-
-with_promtool: Final = pytest.mark.skipif(
-    not shutil.which("promtool"), reason="promtool is not installed (Debian's package prometheus)"
-)
+RUNBOOK: Final = OPERATE / "monitoring.md"
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -38,14 +33,16 @@ def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: P
     assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - {"new_cluster"}
 
 
-def test_the_configuration_shown_is_accepted(tmp_path: Path) -> None:
-    (example,) = re.findall(r"^```toml\n(.*?)^```$", configuration.page(), re.MULTILINE | re.DOTALL)
-    file = tmp_path / "quorate.toml"
-    file.write_text(example)
-    assert load_configuration(file, {}).data == "/var/lib/quorate"
+def test_the_configurations_shown_are_accepted(tmp_path: Path) -> None:
+    pages = "".join(page.read_text(encoding="utf-8") for page in OPERATE.glob("*.md")) + configuration.page()
+    examples = re.findall(r"^```toml\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
+    assert examples
+    for example in examples:
+        (tmp_path / "quorate.toml").write_text(example)
+        assert load_configuration(tmp_path / "quorate.toml", {}) != NodeConfiguration()
 
 
-@pytest.mark.parametrize("path", [ALERTS, *OPERATIONS.glob("*.md")], ids=lambda path: path.name)
+@pytest.mark.parametrize("path", [ALERTS, *OPERATE.glob("*.md")], ids=lambda path: path.name)
 def test_metrics_that_are_named_exist(path: Path) -> None:
     processes = CollectorRegistry()
     ProcessCollector(registry=processes)
@@ -59,12 +56,12 @@ def test_metrics_that_are_named_exist(path: Path) -> None:
 
 def test_the_runbook_explains_every_alert() -> None:
     alerts = re.findall(r"^ +- alert: (\w+)$", ALERTS.read_text(encoding="utf-8"), re.MULTILINE)
-    explained = re.findall(r"^## (\w+)$", RUNBOOK.read_text(encoding="utf-8"), re.MULTILINE)
+    explained = re.findall(r"^### (Quorate\w+)$", RUNBOOK.read_text(encoding="utf-8"), re.MULTILINE)
     assert len(alerts) > 10
     assert explained == alerts
 
 
-@with_promtool
+@pytest.mark.needs("promtool")
 @pytest.mark.parametrize(
     "check", [["check", "rules", str(ALERTS)], ["test", "rules", "alerts_test.yaml"]], ids=" ".join
 )
@@ -72,7 +69,7 @@ def test_prometheus_takes_the_alert_rules(check: list[str]) -> None:
     run_promtool(*check)
 
 
-@with_promtool
+@pytest.mark.needs("promtool")
 def test_prometheus_takes_the_expressions_of_the_dashboard(tmp_path: Path) -> None:
     expressions = [expression for _, _, panel in grafana.PANELS for expression, _ in panel]
     rules = [
