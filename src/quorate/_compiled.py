@@ -30,6 +30,7 @@ BUILDS_PATH: Final = PACKAGE_PATH / "compiled"
 MODULES: Final = tuple((PACKAGE_PATH / "compiled_modules.txt").read_text().split())
 """Files that are compiled, relative to the package's parent."""
 CONSTANTS: Final = (
+    "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
     "quorate/adapters/storage/rocksdb_options.py",
     "quorate/api/resp/commands/transactions.py",

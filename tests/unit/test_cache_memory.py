@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from quorate._platform import memory_bytes
 from quorate.core.limits import MIB
-from quorate.server.memory import CacheBytes, cache_bytes, memory_bytes
+from quorate.server.memory import CacheBytes, cache_bytes
 
 GIB = 1024 * MIB
 

@@ -27,6 +27,7 @@ LAYERS: dict[str, frozenset[str]] = {
     "cli": frozenset({"core", "client", "server", "_compiled", "_process"}),
     "_compiled": frozenset(),
     "_process": frozenset(),
+    "_platform": frozenset(),
     "__init__": frozenset({"client", "core", "aio", "_compiled"}),
     "aio": frozenset({"client", "core"}),
     "__main__": frozenset({"cli"}),
@@ -37,7 +38,9 @@ LAYERS: dict[str, frozenset[str]] = {
     f"{TESTING}.cli": frozenset({"core", "cli", "_compiled", f"{TESTING}.sim", f"{TESTING}.bench"}),
     f"{TESTING}.__init__": frozenset(),
 }
-"""Layer → the other layers that it may import. Single modules of the package stand here as layers of their own."""
+"""Layer → the other layers that it may import. Single modules of the package stand here as layers of their own.
+
+`_platform` counts as part of the standard library: every layer but the pure ones may import it."""
 
 PURE_MODULES = frozenset(
     {
@@ -100,7 +103,7 @@ def _forbidden(layer: str, name: str) -> str:
     target = rest.partition(".")[0]
     if top == TESTING:
         target = f"{TESTING}.{target or '__init__'}"
-    if target in ("", "__version__") or target == layer:
+    if target in ("", "__version__") or target == layer or (target == "_platform" and layer not in PURE_LAYERS):
         return ""
     if target not in LAYERS:
         return f"'{target}' is no layer; name it in this test"
@@ -204,6 +207,7 @@ def test_the_store_does_not_know_the_package_that_tests_it() -> None:
         ("src/quorate/core/x.py", "from quorate import client"),
         ("src/quorate/core/x.py", "import logging"),
         ("src/quorate/node/x.py", "import threading"),
+        ("src/quorate/node/x.py", "from quorate._platform import sync_file"),
         ("src/quorate/node/x.py", "from quorate.adapters.storage.memory import MemoryEngine"),
         ("src/quorate/api/resp/x.py", "from quorate.node.node import Node"),
         ("src/quorate/api/resp/x.py", "from ...adapters import storage"),

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from quorate._platform import remove_memory_file
 from quorate.adapters.storage import high_water_mark
 from quorate.adapters.storage import marker as marker_module
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
@@ -110,12 +111,39 @@ def test_without_memory_to_write_to_an_unclean_stop_is_suspected(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
+    monkeypatch.setitem(sys.modules, "_posixshmem", None)
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     abandon(engine)
     again = opened(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
     again.close()
+
+
+@pytest.mark.sources
+def test_posix_shared_memory_tells_a_crash_from_an_older_copy(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It replaces /dev/shm on macOS."""
+    monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
+    store, snapshot = tmp_path / "n1", tmp_path / "snapshot"
+    engine = opened(store, loop)
+    engine.write([(Space.DATA, b"k", b"old")])
+    abandon(engine)
+
+    engine = opened(store, loop)
+    assert engine.report == OpenReport(False, False, may_have_lost_writes=False, witness=Witness.AGREES)
+    shutil.copytree(store, snapshot)
+    engine.write([(Space.DATA, b"k", b"new")])
+    engine.close()
+    shutil.rmtree(store)
+    snapshot.rename(store)
+
+    engine = opened(store, loop)
+    assert engine.report.witness == Witness.DISAGREES
+    engine.close()
+    remove_memory_file(high_water_mark_file(store))
+    assert read_high_water_mark(store) is None
 
 
 def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:

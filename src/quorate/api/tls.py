@@ -14,6 +14,7 @@ import socket
 import ssl
 from typing import cast
 
+from quorate._platform import set_socket_option
 from quorate.core.limits import TLS_RECEIVE_BYTES
 
 
@@ -34,4 +35,4 @@ def has_all(transport: asyncio.BaseTransport | None) -> bool:
 def take_in_more(transport: asyncio.BaseTransport | None) -> None:
     """This client has authenticated: it may send as fast as others."""
     if transport is not None and transport.get_extra_info("sslcontext") is not None:
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)
+        set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)

@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 import msgspec
 
+from quorate._platform import sync_file
 from quorate.cli.rows import Rejected
 from quorate.core.errors import CallerError, StartupError
 from quorate.server.documents import read_as, reason, write_document
@@ -79,7 +80,7 @@ class Journal:
             with self.rejects_path.open("ab") as file:
                 file.write(b"".join(msgspec.json.encode(line) + b"\n" for line in lines))
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
                 self.progress.rejects_bytes = file.tell()
         except OSError as error:
             raise CallerError(f"cannot report rejected rows in {self.rejects_path}: {reason(error)}") from None

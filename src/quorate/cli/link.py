@@ -131,11 +131,11 @@ class Link:
         timeout_s = CONNECT_TIMEOUT_S if self._patience_ms is None else min(CONNECT_TIMEOUT_S, self._patience_ms / 1000)
         try:
             connected = socket.create_connection(self._addresses[address], timeout_s)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # On macOS it fails after a reset.
         except OSError as error:
             from quorate.cli.missing_node import advice  # noqa: PLC0415 - only this error pays for it
 
             raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice(address)}") from None
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = self._connection = Connection(encrypted(connected, self._addresses[address][0], address))
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))

@@ -27,6 +27,7 @@ from pathlib import Path
 
 import msgspec
 
+from quorate._platform import sync_file
 from quorate.adapters.storage.files import sync_directory
 from quorate.core.errors import StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
@@ -106,7 +107,7 @@ class DataDirectory:
             made = made or _MADE in os.pread(lock, 64, 0)
             os.ftruncate(lock, 0)
             os.pwrite(lock, b"%d\n%b" % (os.getpid(), _MADE if made else b""), 0)
-            os.fsync(lock)
+            sync_file(lock)
             sync_directory(path)
             close_to_others(path)
         except OSError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import platform
 import resource
@@ -15,10 +14,11 @@ from typing import Final, Literal, NamedTuple
 
 from quorate import __version__
 from quorate._compiled import BUILD, COMPILED
+from quorate._platform import allow_open_files, file_system_type, memory_bytes, sync_data
 from quorate.core.limits import MIB
 from quorate.node.options import NodeOptions
 from quorate.server.documents import reason
-from quorate.server.memory import cache_bytes, memory_bytes
+from quorate.server.memory import cache_bytes
 from quorate.server.process import FILES_WANTED
 
 State = Literal["ok", "warning", "problem"]
@@ -54,7 +54,7 @@ def check_disk(path: Path) -> Finding:
     text = f"{disk.f_bavail * disk.f_frsize / 1024**3:,.1f} GiB free ({free:.0%}), {sync_ms:.1f} ms for a sync"
     if free < NodeOptions().disk_free_fraction_min:
         return Finding("disk", "problem", f"{text}. A node would refuse writes: free space")
-    if (kind := _file_system(folder)) in _VOLATILE:
+    if (kind := file_system_type(folder)) in _VOLATILE:
         return Finding("disk", "warning", f"{text}, on {kind}, which does not outlive its machine or container")
     if free < FREE_FRACTION_WANTED:
         return Finding("disk", "warning", f"{text}. Keep {FREE_FRACTION_WANTED:.0%} free")
@@ -76,9 +76,10 @@ def check_memory(cache_bytes_max: int, workers: int) -> Finding:
 def check_open_files() -> Finding:
     """By the limits of this process, which a service may not share."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard == resource.RLIM_INFINITY or hard >= FILES_WANTED:
+    allowed = allow_open_files(FILES_WANTED)  # The kernel may allow fewer than the hard limit.
+    if allowed >= FILES_WANTED:
         return Finding("open files", "ok", "no limit" if hard == resource.RLIM_INFINITY else f"up to {hard:,}")
-    text = f"up to {hard:,}, and {FILES_WANTED:,} are recommended. Raise `ulimit -Hn`, or LimitNOFILE of the service"
+    text = f"up to {allowed:,}, and {FILES_WANTED:,} are recommended. Raise `ulimit -Hn`, or LimitNOFILE of the service"
     return Finding("open files", "warning", text)
 
 
@@ -94,18 +95,6 @@ def check_software() -> Finding:
     )
 
 
-def _file_system(folder: Path) -> str:
-    """Its kind, as in mount(8); empty if the kernel does not tell."""
-    device = folder.stat().st_dev
-    number = f"{os.major(device)}:{os.minor(device)}"
-    with contextlib.suppress(OSError):
-        for line in Path("/proc/self/mountinfo").read_text().splitlines():
-            mount, _, source = line.partition(" - ")
-            if mount.split()[2] == number:
-                return source.split()[0]
-    return ""
-
-
 def _sync_ms(folder: Path) -> float:
     """The median time that it takes to append a page to a file and sync it; raises `OSError`."""
     times: list[float] = []
@@ -114,6 +103,6 @@ def _sync_ms(folder: Path) -> float:
         while len(times) < _SYNCS_MAX and time.monotonic() - began < _SYNCING_S_MAX:
             at = time.monotonic()
             file.write(_PAGE)
-            os.fdatasync(file.fileno())
+            sync_data(file.fileno())
             times.append((time.monotonic() - at) * 1000)
     return statistics.median(times)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 
+from quorate._platform import command_that_shows_listener
 from quorate.core.errors import StartupError
 from quorate.server.addresses import parse_address
 
@@ -37,7 +38,8 @@ def bind(address: str, what: str) -> socket.socket:
 
 def _words(error: OSError, port: int) -> str:
     if error.errno == errno.EADDRINUSE:
-        return f"port {port} is in use; stop what uses it (`ss -ltnp 'sport = :{port}'` names it), or use another port"
+        command = command_that_shows_listener(port)
+        return f"port {port} is in use; stop what uses it (`{command}` names it), or use another port"
     if error.errno == errno.EADDRNOTAVAIL:
         return "this machine has no such address"
     if error.errno in (errno.EACCES, errno.EPERM):

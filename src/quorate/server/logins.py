@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Final
 
+from quorate._platform import lower_thread_priority
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.api.audit import Audit
 from quorate.api.logins import Logins
@@ -38,8 +38,7 @@ class PasswordThread:
         self._waiting.put((work, done))
 
     def _work(self) -> None:
-        with suppress(OSError):  # Only Linux has priorities of threads.
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
+        lower_thread_priority(NICENESS)
         while True:
             work, done = self._waiting.get()
             result = work()

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import socket
 import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from quorate._platform import clock_is_synchronised
 from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.tls import PeerTls
@@ -29,10 +29,6 @@ PEERS_MAX: Final = 64
 """Other nodes that are asked, at the same time."""
 NAMED_MAX: Final = 3
 OFFSET_MS_WANTED: Final = 1_000
-_TIME_ERROR: Final = 5
-"""What adjtimex(2) returns if nothing keeps the clock right."""
-_TIMEX_BYTES: Final = 512
-"""More than its argument takes on any machine."""
 
 
 class Peer(NamedTuple):
@@ -121,7 +117,10 @@ def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
             state: State = "problem" if abs(offset_ms) > skew_max_ms else "warning"
             text = f"{abs(offset_ms) / 1000:,.1f} s {'behind' if offset_ms > 0 else 'ahead of'} {address}"
             return Finding("clock", state, f"{now}, {text}. {remedy}")
-    if _unsynchronised():
+    synchronised = clock_is_synchronised()
+    if synchronised is None:
+        return Finding("clock", "ok", f"{now}; this system does not report whether it is synchronised")
+    if not synchronised:
         return Finding("clock", "warning", f"{now}, not synchronised. {remedy}")
     return Finding("clock", "ok", f"{now}, synchronised")
 
@@ -136,14 +135,6 @@ async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
         return Peer(address, getattr(error, "strerror", None) or str(error))
     halfway_ms = began_ms + (time.monotonic() - began) * 500
     return Peer(address, "", hello.cluster_id, hello.wall_ms - halfway_ms)
-
-
-def _unsynchronised() -> bool:
-    """As the kernel sees it. Wherever that cannot be asked, the clock counts as right."""
-    try:
-        return int(ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))) == _TIME_ERROR
-    except (OSError, AttributeError):
-        return False
 
 
 def _listed(names: Sequence[str]) -> str:

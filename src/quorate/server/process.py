@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import resource
 import socket
 import time
 from collections.abc import Callable
@@ -28,6 +27,7 @@ import uvloop
 
 from quorate import __version__
 from quorate._compiled import BUILD
+from quorate._platform import allow_open_files, memory_bytes
 from quorate._process import settle_allocator, settle_garbage_collector
 from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
@@ -57,7 +57,7 @@ from quorate.server.joining import check_membership, wait_to_be_joined
 from quorate.server.listeners import BACKLOG, bind
 from quorate.server.logins import make_logins
 from quorate.server.loop_lag import LoopLag
-from quorate.server.memory import cache_bytes, memory_bytes
+from quorate.server.memory import cache_bytes
 from quorate.server.output import EventWriter, log_name, set_up_logging
 from quorate.server.own_entry import settle_addresses
 from quorate.server.peer_certificate import peer_tls, renewing
@@ -480,10 +480,7 @@ def raise_file_limit() -> int:
 
     Returns how many may be open.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(FILES_WANTED, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    wanted = allow_open_files(FILES_WANTED)
     if wanted < FILES_WANTED:
         log.warning(
             "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`", wanted, FILES_WANTED

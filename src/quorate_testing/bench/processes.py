@@ -1,6 +1,6 @@
 """Runs a load in this process, or divides it among several: one Python process uses only one core.
 
-The processes are forked, and connect on their own. Each phase starts when all of them have completed the previous one,
+The processes connect on their own. Each phase starts when all of them have completed the previous one,
 and their results are added up. They stop on Ctrl-C, on SIGTERM, and when the first process is gone.
 """
 
@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import uvloop
 
+from quorate._platform import start_method
 from quorate.client.asynchronous import connect
 from quorate.core.errors import QuorateError
 from quorate_testing.bench.checked import CheckedBench, Verdict
@@ -84,9 +85,10 @@ class _Member:
     """One of several processes."""
 
     def __init__(self, cluster: Cluster, load: Load, checked: bool) -> None:
-        fork = multiprocessing.get_context("fork")
-        self.pipe, theirs = fork.Pipe()
-        self.process = fork.Process(target=serve, args=(self.pipe, theirs, cluster, load, checked))
+        # Only a fork can pass on an SSLContext.
+        context: Any = multiprocessing.get_context(start_method() if cluster.tls is None else "fork")
+        self.pipe, theirs = context.Pipe()
+        self.process = context.Process(target=serve, args=(self.pipe, theirs, cluster, load, checked))
         self.process.start()
         theirs.close()
 

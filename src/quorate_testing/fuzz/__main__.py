@@ -9,7 +9,6 @@ Exit code 1: something was found. Equal seeds send equal messages.
 from __future__ import annotations
 
 import argparse
-import resource
 import secrets
 import sys
 import time
@@ -19,6 +18,7 @@ from typing import Any, Final
 import msgspec
 from rich.console import Console
 
+from quorate._platform import peak_memory_bytes
 from quorate_testing.fuzz.faults import Fault, Faults
 from quorate_testing.fuzz.hostile_peer import HostilePeer
 from quorate_testing.fuzz.http_port import HttpPort
@@ -58,7 +58,7 @@ def fuzz(port: str, messages: int, seed: int) -> Report:
         fuzzer = PORTS[port](seed, faults)
         fuzzer.run(messages)
     seconds = round(time.monotonic() - began, 1)
-    memory_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
+    memory_mib = peak_memory_bytes() // 2**20
     return Report(port, seed, fuzzer.sent, fuzzer.refused, seconds, memory_mib, list(faults.found.values()))
 
 

@@ -8,20 +8,17 @@ It dies with the process that started it, also while it is stopped and cannot no
 from __future__ import annotations
 
 import argparse
-import ctypes
-import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from quorate._platform import die_with_parent
 from quorate.core.errors import QuorateError
 from quorate.core.ports import Engine
 from quorate.server.configuration import load_configuration
 from quorate.server.process import run_node
 from quorate_testing.trials.clocks import OffsetClock
 from quorate_testing.trials.recording import RecordingEngine
-
-_PR_SET_PDEATHSIG = 1
 
 
 def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine) -> int:
@@ -46,11 +43,6 @@ def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine)
     except QuorateError as error:
         sys.stderr.write(f"{options.name} does not start: {error}\n")
         return 1
-
-
-def die_with_parent() -> None:
-    """Have the kernel kill this process when the one that started it is gone."""
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 if __name__ == "__main__":

@@ -15,15 +15,11 @@ a priority again.
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
+from quorate._platform import lower_priority_of_threads
+
 NICENESS: Final = 10
-_THREADS: Final = Path("/proc/self/task")
-_NAME: Final = "rocksdb"
-"""With which the names of its threads begin."""
 
 
 def lower_background_priority() -> int:
@@ -31,11 +27,4 @@ def lower_background_priority() -> int:
 
     Where threads have no priorities of their own, or cannot be listed, nothing is done.
     """
-    lowered = 0
-    with suppress(OSError):
-        for thread in sorted(_THREADS.iterdir()):
-            with suppress(OSError):  # It has ended meanwhile.
-                if (thread / "comm").read_text().startswith(_NAME):
-                    os.setpriority(os.PRIO_PROCESS, int(thread.name), NICENESS)
-                    lowered += 1
-    return lowered
+    return lower_priority_of_threads("rocksdb", NICENESS)

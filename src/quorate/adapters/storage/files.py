@@ -10,6 +10,8 @@ import contextlib
 import os
 from pathlib import Path
 
+from quorate._platform import sync_file
+
 
 def replace_file(path: Path, body: bytes, mode: int = 0o600) -> None:
     """Replace the file at `path`, atomically and durably; raises `OSError` and leaves the old one."""
@@ -20,7 +22,7 @@ def replace_file(path: Path, body: bytes, mode: int = 0o600) -> None:
             view = memoryview(body)
             while view:
                 view = view[os.write(descriptor, view) :]
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
         temporary.replace(path)
@@ -35,6 +37,6 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable; raises `OSError`."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -28,6 +28,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 from rocksdict import ColumnFamily, Rdict, WriteBatch
 
+from quorate._platform import flush_drive
 from quorate.adapters.storage.background_threads import lower_background_priority
 from quorate.adapters.storage.failures import open_error, read_error, sync_error, write_error
 from quorate.adapters.storage.files import sync_directory
@@ -79,12 +80,14 @@ class RocksDbEngine:
         self._failure: StorageError | None = None
         self._scans: WeakSet[RocksDbScan] = WeakSet()
         self._free_measured = (float("-inf"), 1.0)
+        self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
         mark = read_high_water_mark(path)
         self._database, damaged = open_database(path, block_cache_bytes, write_buffer_bytes, mark)
         lower_background_priority()
         try:
             self._bind(self._database)
+            self._directory_descriptor = os.open(path, os.O_RDONLY)
             sequence = self._sequence()
             self._report, self._marker = _enter(path, sequence, damaged, mark)
             # After the marker: until that says what is suspected, the memory must not come down.
@@ -230,6 +233,7 @@ class RocksDbEngine:
         upon."""
         try:
             self._database.flush_wal(True)
+            flush_drive(self._directory_descriptor)  # RocksDB's build for macOS calls only fsync(2).
             if self._marker.suspect or self._marker.witness:
                 settled = replace(self._marker, suspect=False, witness=Witness.AGREES)
                 write_marker(self._path, settled)
@@ -264,6 +268,9 @@ class RocksDbEngine:
         self._commit = _failed_commit(StorageError(f"the store in {self._path} is closed; open it again"))
         self._sequence = lambda: 0
         self._high_water_mark.close()
+        if self._directory_descriptor >= 0:
+            os.close(self._directory_descriptor)
+            self._directory_descriptor = -1
         self._getters = [_closed_getter(self._path)] * len(Space)
         self._handles.clear()  # In place: the traceback of a failed write may hold the list.
         for handle in (*self._families, self._database):

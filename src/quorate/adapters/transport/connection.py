@@ -36,6 +36,7 @@ from typing import Final, Protocol, cast
 
 from msgspec.structs import replace
 
+from quorate._platform import set_socket_option
 from quorate.adapters.transport.candidate_proof import proven_key
 from quorate.adapters.transport.peers import PeerCounters
 from quorate.adapters.transport.returning import checked
@@ -205,7 +206,7 @@ class PeerConnection:
             self.remote = join_address(address[0], address[1])
         handle = transport.get_extra_info("socket")
         if handle is not None:
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_socket_option(handle, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if not self._owner.connection_opened(self):
             self.end(None)
             return

@@ -22,6 +22,7 @@ import hashlib
 import os
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -29,6 +30,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from quorate._platform import pass_as_files
 from quorate.core.errors import StartupError
 from quorate.core.limits import HANDSHAKE_TIMEOUT_MS, PEER_CLOSE_TIMEOUT_MS
 
@@ -61,15 +63,16 @@ def make_tls(files: CertificateFiles | None = None) -> PeerTls:
     """With the certificate in `files`, or with a fresh one. Raises `StartupError` if the files cannot be used."""
     if files is not None:
         return _tls_of_files(files)
-    certificate, pem = _fresh_certificate()
+    password = os.urandom(32).hex().encode()  # The key may pass through a temporary file.
+    certificate, certificate_pem, key_pem = _fresh_certificate(password)
     server, client = _contexts()
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
-    memory = os.memfd_create("quorate-certificate", os.MFD_CLOEXEC)  # A context takes its key from a file only.
     try:
-        os.write(memory, pem)
-        server.load_cert_chain(f"/proc/self/fd/{memory}")
-    finally:
-        os.close(memory)
+        pass_as_files((certificate_pem, key_pem), partial(server.load_cert_chain, password=password))
+    except OSError as error:
+        raise StartupError(
+            f"cannot load the certificate for connections with other nodes: {error}. Set TMPDIR to a writable folder"
+        ) from None
     return PeerTls(server, client, _named(certificate))
 
 
@@ -102,8 +105,8 @@ def _contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
-def _fresh_certificate() -> tuple[bytes, bytes]:
-    """(the certificate as bytes, the same with its key as PEM)."""
+def _fresh_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
+    """(the certificate as DER, the same as PEM, its key as PEM and encrypted with `password`)."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, SERVER_NAME)])
     certificate = (
@@ -117,10 +120,10 @@ def _fresh_certificate() -> tuple[bytes, bytes]:
         .sign(key, None)
     )
     private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(password)
     )
     encoding = serialization.Encoding
-    return certificate.public_bytes(encoding.DER), certificate.public_bytes(encoding.PEM) + private
+    return certificate.public_bytes(encoding.DER), certificate.public_bytes(encoding.PEM), private
 
 
 def _tls_of_files(files: CertificateFiles) -> PeerTls:

@@ -24,6 +24,7 @@ from typing import Final
 
 from xxhash import xxh3_128
 
+from quorate._platform import drop_from_page_cache, lower_thread_priority, sync_file
 from quorate.adapters.storage.background_threads import NICENESS
 from quorate.adapters.storage.files import sync_directory
 from quorate.core.errors import QuorateError, StartupError
@@ -89,8 +90,7 @@ class PartWriter:
 
         Raises `BackupFailed`; then nothing of the part is left.
         """
-        with contextlib.suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
+        lower_thread_priority(NICENESS)
         try:
             self._check_folder()
             self._claim_folder()
@@ -194,8 +194,8 @@ class PartWriter:
                 size += len(piece)
                 self._progress.done_bytes += len(piece)
                 self._progress.copied_bytes += len(piece)
-            os.fsync(out.fileno())
-            os.posix_fadvise(out.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # The memory is for what clients read.
+            sync_file(out.fileno())
+            drop_from_page_cache(out.fileno())  # Leave the cache to the data that clients read.
         return StoredFile(source.name, size, digest.hexdigest())
 
     def _check_room(self, size: int) -> None:

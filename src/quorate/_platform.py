@@ -1,0 +1,310 @@
+"""The calls and files that differ between operating systems, each with a portable fallback.
+
+No other module may use them (`tests/unit/test_platform_rule.py`). Each function looks for the feature, not for the name
+of the system: conda's Python lacks some calls on Linux too, and a container may have no `/proc` or `/dev/shm`.
+
+A fallback gives the same guarantee as the Linux call, or reports that it does not know. Only optimisations are skipped
+silently.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import hashlib
+import mmap
+import os
+import resource
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final, Literal
+
+MEMORY_FOLDER: Final = Path("/dev/shm")
+MEMORY_FILE_BYTES_MAX: Final = 8_192
+CONTROL_GROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
+_THREADS: Final = Path("/proc/self/task")
+_NOT_SUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
+_PR_SET_PDEATHSIG: Final = 1
+_TIME_ERROR: Final = 5
+"""What adjtimex(2) returns if the clock is not synchronised."""
+_TIMEX_BYTES: Final = 512
+"""More than the argument of adjtimex(2) takes on any machine."""
+
+
+# Disks.
+
+
+def sync_file(descriptor: int) -> None:
+    """Make a file or directory survive a power cut. Raises `OSError`."""
+    os.fsync(descriptor)
+    flush_drive(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Like `sync_file`, but the file's timestamps may be lost. This is how RocksDB syncs its log."""
+    getattr(os, "fdatasync", os.fsync)(descriptor)
+    flush_drive(descriptor)
+
+
+def flush_drive(descriptor: int) -> None:
+    """Complete every earlier fsync(2) on the drive of this file or directory. Raises `OSError`.
+
+    On macOS, fsync(2) leaves the data in the drive's cache, and only F_FULLFSYNC flushes that cache.
+    """
+    command = getattr(fcntl, "F_FULLFSYNC", None)
+    if command is not None:
+        try:
+            fcntl.fcntl(descriptor, command)
+        except OSError as error:
+            if error.errno not in _NOT_SUPPORTED:  # Network file systems offer only fsync(2).
+                raise
+
+
+def drop_from_page_cache(descriptor: int) -> None:
+    """Free the memory that caches a synced file, where the system supports that."""
+    advise, advice = getattr(os, "posix_fadvise", None), getattr(os, "POSIX_FADV_DONTNEED", None)
+    if advise is not None and advice is not None:
+        with suppress(OSError):
+            advise(descriptor, 0, 0, advice)
+
+
+def file_system_type(path: Path) -> str:
+    """The type of the file system that holds `path`, as mount(8) names it; empty if unknown."""
+    device = path.stat().st_dev
+    number = f"{os.major(device)}:{os.minor(device)}"
+    with suppress(OSError):
+        for line in Path("/proc/self/mountinfo").read_text().splitlines():
+            mount, _, source = line.partition(" - ")
+            if mount.split()[2] == number:
+                return source.split()[0]
+    return ""
+
+
+# Files in memory.
+
+
+class MemoryFile:
+    """A small private file that survives its process, but not a restart of the machine.
+
+    `path` is in `MEMORY_FOLDER`. Without that folder, as on macOS, the file is a POSIX shared memory object, which has
+    the same lifetime. A file on disk would not do: it would return with a snapshot of the disk.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Create the file, or replace it. Raises `OSError`."""
+        remove_memory_file(path)
+        self._descriptor = _open_memory_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        self._map: mmap.mmap | None = None
+        if not path.parent.is_dir():  # macOS can access a shared memory object only through a map.
+            try:
+                os.ftruncate(self._descriptor, MEMORY_FILE_BYTES_MAX)
+                self._map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
+            except OSError:
+                self.close()
+                raise
+
+    def write(self, content: bytes, offset: int) -> None:
+        """Raises `OSError`."""
+        if self._map is None:
+            os.pwrite(self._descriptor, content, offset)
+        else:
+            self._map[offset : offset + len(content)] = content
+
+    def close(self) -> None:
+        """The file stays."""
+        if self._map is not None:
+            self._map.close()
+        os.close(self._descriptor)
+
+
+def read_memory_file(path: Path) -> bytes:
+    """The content of a `MemoryFile`, possibly padded with zeros. Empty if it is missing or belongs to another user."""
+    with suppress(OSError, ValueError), ExitStack() as stack:  # ValueError: its creator died before it set the size.
+        descriptor = _open_memory_file(path, os.O_RDONLY)
+        stack.callback(os.close, descriptor)
+        if os.fstat(descriptor).st_uid == os.getuid():
+            if path.parent.is_dir():
+                return os.read(descriptor, MEMORY_FILE_BYTES_MAX)
+            return stack.enter_context(mmap.mmap(descriptor, MEMORY_FILE_BYTES_MAX, access=mmap.ACCESS_READ))[:]
+    return b""
+
+
+def remove_memory_file(path: Path) -> None:
+    """Remove a `MemoryFile`, if there is one and this user may."""
+    with suppress(OSError):
+        if path.parent.is_dir():
+            path.unlink()
+        else:
+            _shared_memory().shm_unlink(_shared_memory_name(path))
+
+
+def _open_memory_file(path: Path, flags: int) -> int:
+    if path.parent.is_dir():
+        return os.open(path, flags | os.O_NOFOLLOW, 0o600)
+    return int(_shared_memory().shm_open(_shared_memory_name(path), flags, mode=0o600))
+
+
+def _shared_memory() -> Any:
+    """The calls behind `multiprocessing.shared_memory`, whose own class removes the object when the process exits."""
+    try:
+        return __import__("_posixshmem")
+    except ImportError:
+        raise OSError(errno.ENOSYS, "this Python has no shared memory") from None
+
+
+def _shared_memory_name(path: Path) -> str:
+    """macOS allows 31 characters."""
+    return f"/quorate-{hashlib.blake2b(os.fsencode(path.name), digest_size=10).hexdigest()}"
+
+
+def pass_as_files(contents: Sequence[bytes], read: Callable[..., object]) -> None:
+    """Call `read` with one path for each of `contents`, for a library that accepts only paths. Raises `OSError`.
+
+    Each content is at most 4 KiB, and is read once. The paths name pipes, which need no writable folder. If `read`
+    cannot use those, it is called again with private temporary files, so encrypt any secret.
+    """
+    with suppress(OSError), ExitStack() as stack:
+        paths = []
+        for content in contents:
+            reading, writing = os.pipe()
+            stack.callback(os.close, reading)
+            with os.fdopen(writing, "wb") as pipe:
+                pipe.write(content)
+            paths.append(f"/dev/fd/{reading}")
+        read(*paths)
+        return
+    with tempfile.TemporaryDirectory(prefix="quorate-") as folder:
+        files = [Path(folder, str(number)) for number in range(len(contents))]
+        for file, content in zip(files, contents, strict=True):
+            file.write_bytes(content)
+        read(*map(str, files))
+
+
+# Threads and processes.
+
+
+def lower_thread_priority(niceness: int) -> None:
+    """Lower the priority of the calling thread, where threads have their own priorities."""
+    # On other systems, the id of a thread may be the id of an unrelated process.
+    with suppress(OSError):
+        if _THREADS.is_dir():
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), niceness)
+
+
+def lower_priority_of_threads(name_prefix: str, niceness: int) -> int:
+    """Like `lower_thread_priority`, for this process's threads whose names have this prefix. Returns their number."""
+    lowered = 0
+    with suppress(OSError):
+        for thread in sorted(_THREADS.iterdir()):
+            with suppress(OSError):  # The thread has ended.
+                if (thread / "comm").read_text().startswith(name_prefix):
+                    os.setpriority(os.PRIO_PROCESS, int(thread.name), niceness)
+                    lowered += 1
+    return lowered
+
+
+def die_with_parent() -> None:
+    """Have the kernel kill this process when its parent exits, even while it is stopped by SIGSTOP.
+
+    Other systems cannot, so the caller must also watch a pipe from its parent.
+    """
+    prctl = _c_function("prctl")
+    if prctl is not None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def start_method() -> Literal["fork", "spawn"]:
+    """The fastest safe way for `multiprocessing` to start a process. The libraries of macOS can crash after a fork."""
+    import multiprocessing  # noqa: PLC0415 - slow to import, and rarely needed
+
+    return "spawn" if multiprocessing.get_all_start_methods()[0] == "spawn" else "fork"
+
+
+# Resources.
+
+
+def usable_cores() -> int:
+    """The number of cores that this process may run on."""
+    affinity = getattr(os, "sched_getaffinity", None)
+    return len(affinity(0)) if affinity is not None else os.cpu_count() or 1
+
+
+def memory_bytes(limits: Iterable[Path] = CONTROL_GROUP_LIMITS) -> int:
+    """The machine's memory, or the limit of this process's control group if that is lower."""
+    found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    for limit in limits:
+        with suppress(OSError, ValueError):  # There is no such group, or no limit ("max").
+            found = min(found, int(limit.read_text()))
+    return found
+
+
+def peak_memory_bytes() -> int:
+    """The most resident memory that this process has used."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def allow_open_files(wanted: int) -> int:
+    """Raise the limit of open files towards `wanted`. Returns how many may be open, at most `wanted`."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return wanted
+    limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    while limit > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+        except (OSError, ValueError):  # macOS reports no hard limit, and enforces kern.maxfilesperproc.
+            limit = limit * 3 // 4
+        else:
+            return limit
+    return soft
+
+
+def clock_is_synchronised() -> bool | None:
+    """Whether a time service keeps the clock right; None if the kernel cannot be asked."""
+    import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
+
+    adjtimex = _c_function("adjtimex")
+    state = -1 if adjtimex is None else int(adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)))
+    return None if state < 0 else state != _TIME_ERROR
+
+
+def _c_function(name: str) -> Any:
+    """A function of the C library, or None."""
+    import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
+
+    with suppress(OSError):
+        return getattr(ctypes.CDLL(None), name, None)
+    return None
+
+
+# Sockets.
+
+
+def keep_alive(connection: socket.socket, interval_s: int, probes: int) -> None:
+    """Probe an idle connection every `interval_s` seconds, and close it after `probes` unanswered probes."""
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # The second is macOS's name.
+    set_socket_option(connection, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in ((idle, interval_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", probes)):
+        if hasattr(socket, name):
+            set_socket_option(connection, socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def set_socket_option(connection: socket.socket, level: int, option: int, value: int) -> None:
+    """Set an option of a connected socket. On macOS that fails after a reset, which the next read reports anyway."""
+    try:
+        connection.setsockopt(level, option, value)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ECONNRESET):
+            raise
+
+
+def command_that_shows_listener(port: int) -> str:
+    """A shell command that names the process that listens on `port`."""
+    return f"ss -ltnp 'sport = :{port}'" if shutil.which("ss") else f"lsof -nP -iTCP:{port} -sTCP:LISTEN"

@@ -1,0 +1,73 @@
+"""The fallbacks in `quorate._platform`, where a running node does not show them."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from quorate._platform import keep_alive, pass_as_files, sync_file
+
+
+def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    calls = []
+
+    def flush(_descriptor: int, _command: int) -> None:
+        calls.append("flush")
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: calls.append("fsync"))
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", flush)
+    with (folder / "file").open("wb") as file:
+        sync_file(file.fileno())
+    return calls
+
+
+def test_a_failed_flush_of_the_drive_fails_the_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        sync_with_failing_flush(errno.EIO, tmp_path, monkeypatch)
+
+
+def test_a_file_system_without_that_flush_gets_an_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert sync_with_failing_flush(errno.ENOTSUP, tmp_path, monkeypatch) == ["fsync", "flush"]
+
+
+def test_contents_pass_through_pipes() -> None:
+    seen: list[tuple[bool, bytes]] = []
+    pass_as_files([b"a", b"b"], lambda *paths: seen.extend((Path(p).is_fifo(), Path(p).read_bytes()) for p in paths))
+    assert seen == [(True, b"a"), (True, b"b")]
+
+
+def test_temporary_files_are_private_and_removed() -> None:
+    folders = []
+
+    def read(path: str) -> None:
+        if Path(path).is_fifo():
+            raise FileNotFoundError(path)
+        assert Path(path).read_bytes() == b"key"
+        folders.append(Path(path).parent)
+        assert folders[0].stat().st_mode & 0o077 == 0
+
+    pass_as_files([b"key"], read)
+    assert [folder.exists() for folder in folders] == [False]
+
+
+def test_keep_alive_uses_the_names_of_macos_and_survives_a_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {}
+
+    class Reset:
+        def setsockopt(self, level: int, option: int, value: int) -> None:
+            options[level, option] = value
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+
+    monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
+    monkeypatch.setattr(socket, "TCP_KEEPALIVE", 16, raising=False)
+    keep_alive(cast(Any, Reset()), 30, 3)
+    assert options[socket.SOL_SOCKET, socket.SO_KEEPALIVE] == 1
+    assert (options[socket.IPPROTO_TCP, 16], options[socket.IPPROTO_TCP, socket.TCP_KEEPCNT]) == (30, 3)

@@ -1,0 +1,76 @@
+"""Calls and files that differ between operating systems are used only in `quorate._platform`."""
+
+from __future__ import annotations
+
+import ast
+import re
+
+import pytest
+
+from tests.unit.source_tree import SourceFile, imported_modules, source_files
+
+ALLOWED = frozenset(
+    {
+        "src/quorate/_platform.py",
+        "src/quorate/api/resp/subscriptions.py",
+        # These build Linux network namespaces, to inject network faults.
+        "src/quorate_testing/trials/regional_network.py",
+        "src/quorate_testing/trials/switch.py",
+    }
+)
+NAMES = re.compile(
+    r"""os\.( fsync | fdatasync | memfd_create | MFD_\w+ | posix_f\w+ | POSIX_FADV_\w+ | sched_\w+ | pidfd_\w+ | pipe2
+            | eventfd\w* | timerfd_\w+ | splice | sendfile | copy_file_range | \w+xattr | setns | unshare | getrandom
+            | [gs]etpriority | sysconf | waitid | [gs]etres[ug]id | preadv | pwritev | fork
+            | O_(DIRECT|TMPFILE|NOATIME|PATH|LARGEFILE|RSYNC|DSYNC|SYNC) )
+      | socket\.( TCP_(?!NODELAY)\w+ | SO_(PEERCRED|PASSCRED|REUSEPORT|MARK|BINDTODEVICE|PRIORITY)
+                | MSG_(MORE|NOSIGNAL|FASTOPEN) | SOCK_(NONBLOCK|CLOEXEC) | AF_(UNIX|NETLINK|PACKET) )
+      | signal\.( SIG(RTMIN|RTMAX|PWR) | sigtimedwait | sigwaitinfo | pidfd_\w+ )
+      | time\.CLOCK_(BOOTTIME|TAI) | select\.(epoll|EPOLL\w+|POLLRDHUP|kqueue) | fcntl\.(fcntl|ioctl|F_\w+)
+      | resource\.(prlimit|setrlimit|getrusage) | threading\.get_native_id | sys\.platform
+      | (ctypes|mmap)(\.\w+)?""",
+    re.VERBOSE,
+)
+TEXTS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)")
+"""macOS has only one loopback address."""
+
+
+def breaches(file: SourceFile) -> list[str]:
+    found = [(line, name) for line, name in imported_modules(file) if NAMES.fullmatch(name)]
+    for node in ast.walk(file.tree()):
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            if NAMES.fullmatch(name := f"{node.value.id}.{node.attr}"):
+                found.append((node.lineno, name))
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and TEXTS.match(node.value):
+            found.append((node.lineno, node.value))
+    return [f"{file.path}:{line}: {name} is not portable; use quorate._platform" for line, name in found]
+
+
+def test_only_the_platform_module_depends_on_the_system() -> None:
+    found = {file.path: breaches(file) for file in source_files("src") + source_files("tools")}
+    assert [breach for path in found.keys() - ALLOWED for breach in found[path]] == []
+    assert [path for path in ALLOWED if not found[path]] == [], "these need no exception"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "os.memfd_create('x')",
+        "from os import fdatasync",
+        "os.fsync(3)",
+        "flags = os.O_RDONLY | os.O_DIRECT",
+        "option = socket.TCP_KEEPIDLE",
+        "Path('/dev/shm')",
+        "open(f'/proc/{pid}/stat')",
+        "import ctypes",
+        "if sys.platform == 'linux': pass",
+        "host = '127.0.0.2'",
+    ],
+)
+def test_a_call_that_is_not_portable_is_found(text: str) -> None:
+    assert len(breaches(SourceFile("src/quorate/server/x.py", text))) == 1
+
+
+def test_portable_calls_are_allowed() -> None:
+    text = "os.open('/process', os.O_DIRECTORY)\nsocket.TCP_NODELAY\nfcntl.flock(3, fcntl.LOCK_EX)\n'127.0.0.1'"
+    assert breaches(SourceFile("src/quorate/server/x.py", text)) == []

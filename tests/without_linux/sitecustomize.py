@@ -1,0 +1,89 @@
+"""Removes Linux's calls and files from every Python process that has this folder on its PYTHONPATH.
+
+WITHOUT_LINUX=macos adds what macOS has instead, and logs each F_FULLFSYNC to the file that DRIVE_FLUSHES names.
+WITHOUT_LINUX=bare also removes /dev/fd and POSIX shared memory, so the last fallbacks run.
+"""
+
+import ctypes
+import errno
+import fcntl
+import multiprocessing
+import os
+import resource
+import socket
+import ssl
+import sys
+import time
+
+MACOS = os.environ["WITHOUT_LINUX"] == "macos"
+HIDDEN = ("/proc/", "/sys/", "/dev/shm/", *(() if MACOS else ("/dev/fd/",)))
+REMOVED = {
+    os: (
+        *("memfd_create", "MFD_", "fdatasync", "posix_fa", "POSIX_FADV_", "pidfd_", "pipe2", "eventfd", "splice"),
+        *("sched_getaffinity", "sched_setaffinity", "copy_file_range", "O_TMPFILE", "O_DIRECT=", "O_NOATIME", "O_PATH"),
+    ),
+    socket: ("TCP_KEEPIDLE", "TCP_USER_TIMEOUT", "TCP_QUICKACK", "TCP_CORK", "SO_PEERCRED", "MSG_MORE"),
+    time: ("CLOCK_BOOTTIME",),
+    resource: ("prlimit",),
+}
+"""Prefixes of names; `=` marks the end of a name."""
+F_FULLFSYNC = 51
+OPEN_FILES_MAX = 4_000
+"""Like kern.maxfilesperproc, which getrlimit(2) does not report."""
+
+
+def refuse_hidden(path):
+    if isinstance(path, str | bytes | os.PathLike) and f"{os.fsdecode(path)}/".startswith(HIDDEN):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+
+
+def audit(event, arguments):
+    if event in ("open", "os.listdir", "os.scandir"):
+        refuse_hidden(arguments[0])
+    elif event == "ctypes.dlsym" and arguments[1] in ("prctl", "adjtimex"):
+        raise AttributeError(arguments[1])
+    elif event == "resource.setrlimit" and arguments[1][0] > OPEN_FILES_MAX:
+        raise ValueError("current limit exceeds maximum limit")
+
+
+def hide_from(owner, name, position=0):
+    """For functions that raise no audit event."""
+    original = getattr(owner, name)
+
+    def hiding(*arguments, **options):
+        refuse_hidden(arguments[position])
+        return original(*arguments, **options)
+
+    setattr(owner, name, hiding)
+
+
+def set_priority(_which, who, _niceness):
+    """The id of a thread would name another process."""
+    sys.stderr.write(f"setpriority({who}) is only safe on Linux\n")
+    os._exit(70)
+
+
+def control(descriptor, command, *arguments, original=fcntl.fcntl):
+    if command != F_FULLFSYNC:
+        return original(descriptor, command, *arguments)
+    os.write(FLUSHES, b"%d\n" % os.fstat(descriptor).st_ino)
+    return 0
+
+
+for module, prefixes in REMOVED.items():
+    for removed in [name for name in vars(module) if f"{name}=".startswith(prefixes)]:
+        delattr(module, removed)
+os.__all__ = [name for name in os.__all__ if hasattr(os, name)]
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+hide_from(os, "stat")
+hide_from(os.path, "isdir")
+hide_from(ssl.SSLContext, "load_cert_chain", 1)
+os.setpriority = set_priority
+sys.addaudithook(audit)
+assert not hasattr(ctypes.CDLL(None), "prctl")
+if MACOS:
+    FLUSHES = os.open(os.environ["DRIVE_FLUSHES"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, control
+    multiprocessing.get_all_start_methods = lambda: ["spawn", "fork", "forkserver"]
+else:
+    sys.modules["_posixshmem"] = None
