@@ -86,7 +86,7 @@ def test_keys_in_a_script() -> None:
     assert client.replies(2_000) == [[100, 100]]
     assert admin.call("KEYS", "*") == [b"stock:1"]
     refused = client.call("EVAL", "return redis.call('KEYS', 'stock:*')", 0)
-    assert refused == "ERR user 'shop' may not read the bucket of this pattern"
+    assert refused.startswith("NOPERM user 'shop' may not read bucket 'stock'")
     assert client.call("EVAL", "return redis.call('KEYS', ARGV[1])", 0, "x" * 9_999).startswith("ERR a pattern has")
     assert client.call("EVAL", "return redis.call('GET', ARGV[1])", 0, "x" * 9_999).startswith("ERR a key has")
 

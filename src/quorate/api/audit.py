@@ -19,7 +19,8 @@ from quorate.core.ports import Scheduler
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256
-"""Kinds of lines that are counted apart at a time; what is above that is counted together."""
+"""Kinds of lines that are counted separately at a time. Further ones are counted together, except that as many
+refused requests again are counted by user and address."""
 VALUE_LENGTH_MAX: Final = 256
 OTHERS: Final = "(others)"
 ACCEPTED: Final = "ok"
@@ -58,7 +59,11 @@ class Audit:
 
     def _note(self, kind: _Kind) -> None:
         if kind not in self._repeated and len(self._repeated) >= KINDS_MAX:
-            kind = (kind[0], OTHERS, OTHERS, OTHERS)
+            event, user, host, _ = kind
+            kind = (event, user, host, OTHERS)
+            # A user must not be able to hide its name and address by asking for many different things.
+            if event != "denied" or (kind not in self._repeated and len(self._repeated) >= 2 * KINDS_MAX):
+                kind = (event, OTHERS, OTHERS, OTHERS)
         if kind in self._repeated:
             self._repeated[kind] += 1
             return

@@ -148,6 +148,13 @@ class Logins:
         name = login.account.name
         return login if login.account is EVERYTHING else self._login(name, login.salt)
 
+    def rights_of(self, login: Login | None) -> Account:
+        """The current rights of an earlier login: none if it is no longer valid."""
+        if login is None:
+            return NOTHING
+        renewed = self.renewed(login)
+        return Account(login.account.name, User()) if renewed is None else renewed.account
+
     def welcome(self, login: Login, address: str) -> None:
         """Log that a connection from `address` has logged in."""
         user = self.users.get(login.account.name)

@@ -30,12 +30,13 @@ from quorate.api.resp.key_order import NO_KEYS, KeyOrder
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
 from quorate.api.resp.patience import PatientStore
 from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.rights import check_rights
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.core import limits
 from quorate.core.errors import CallerError, Overloaded
 from quorate.core.store import Failure, Store
-from quorate.core.users import NOTHING
+from quorate.core.users import NOTHING, Account
 from quorate.core.wire.age import FrameAge
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ class RespConnection:
         run out."""
         self.login: Login | None = None
         self.account = NOTHING
-        """Whose rights it has."""
+        """The current rights of `login`."""
         self.runs_alone = False
         """Later commands wait: credentials are being judged, or a command on all keys runs."""
         self.failed_logins = 0
@@ -169,6 +170,31 @@ class RespConnection:
         self.login = login
         self.account = NOTHING if login is None else login.account
         self.set_authenticated(login is not None)
+        self._check_subscriptions()
+
+    def renew_login(self) -> None:
+        """Apply a change of users. A deleted user or a dropped password closes the connection."""
+        if self.login is None:
+            return
+        logins = self.server.logins
+        self.account = logins.rights_of(self.login)
+        if logins.renewed(self.login) is None:
+            self.close_after_replies()
+        self._check_subscriptions()
+
+    def _check_subscriptions(self) -> None:
+        """Disconnect a subscriber that may not read one of its channels any more, so that it notices."""
+        if self.subscriber is not None and not self.subscriber.may_stay(self.account):
+            self.end_subscriptions()
+            self.close_after_replies()
+
+    def denial(self, command: Command, arguments: list[bytes], account: Account | None = None) -> bytes:
+        """The check of `start`, for code that acts before or after it: the error reply, or nothing if `account` (by
+        default the connection's) may run the command."""
+        try:
+            return check_rights(self, account or self.account, command, arguments)
+        except CallerError as error:
+            return replies.caller_error(error)
 
     def set_authenticated(self, authenticated: bool) -> None:
         """Open the server to this client, or (RESET) close it again."""
@@ -400,11 +426,16 @@ class RespConnection:
             run_in_order(self, command, arguments)
 
     def start(self, command: Command, arguments: list[bytes]) -> None:
-        """Run a command now."""
+        """Run a command now, if the user has the rights to it. Every command passes through here."""
         memory = self.server.memory
         read_before = memory.reading_bytes
         last = self.pending[-1] if self.pending else None
         try:
+            if not self.account.everything:
+                denied = check_rights(self, self.account, command, arguments)
+                if denied:
+                    self.reply(denied)
+                    return
             command.handler(self, arguments)
             if memory.reading_bytes > read_before:
                 self.pending[-1].hold(memory.reading_bytes - read_before)

@@ -65,7 +65,7 @@ class Ticket:
         self.members = members
         """Those that it changes, if it is of such a kind."""
         self.account = NOTHING
-        """Whose rights a command has that had to wait."""
+        """The user who sent the command. A SET never replaces that of another user."""
         self.runs_alone = False
         """It reads or changes all keys: it waits for all earlier commands, and later ones wait for it."""
         self.lacking = 0

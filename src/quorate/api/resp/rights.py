@@ -1,12 +1,15 @@
-"""Which rights each command needs. A connection gets its table of commands by the rights of its user.
+"""Which rights each command needs, and the one check of them: `check_rights`.
 
-Users with every right call the commands as they are, and pay nothing. For all others, the commands are wrapped: those
-on keys need a right to the bucket of every key, to read or to write as their flags say, and those in `NEEDS` what
-stands there. A command that is missing there needs an admin, and fails a test.
+`RespConnection.start` is the only caller of handlers, and it checks the rights first. So the check does not depend on
+the connection's state or on its table of commands. Code that acts on a command before it starts (queuing it, reading
+its keys for a script) or long after (a blocked pop) calls the same check again.
 
-A command is refused before it does anything, so the answer does not depend on what a bucket holds.
+A command on keys needs the right to read or to write the bucket of every key, as its flags say. `SOURCES` lists the
+keys that a writing command only reads. All other commands need what `NEEDS` says. A command that is missing there needs
+an admin, and fails a test.
 
-What operators do is written to the audit log, whoever does it.
+A command is refused before it does anything, so the reply does not depend on what a bucket holds. Refusals and
+operators' actions go to the audit log.
 """
 
 from __future__ import annotations
@@ -18,13 +21,13 @@ from quorate.api.resp import replies
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.command import Command
 from quorate.api.resp.commands.scan import pattern_of
-from quorate.api.resp.key_order import NO_KEYS, Ticket
+from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
 from quorate.api.resp.key_patterns import KeyPattern
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
 from quorate.api.rights import Need
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
-from quorate.core.users import NO_ADMIN
+from quorate.core.users import NO_ADMIN, Account
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -90,20 +93,67 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.restore": _second({b"RECORDS": Need.ADMIN}, Need.ACTION),
 }
 """By the command's name."""
+SOURCES: Final[dict[str, slice]] = {
+    "copy": slice(0, 1),
+    **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge"), slice(1, None)),
+    **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore"), slice(1, None)),
+}
+"""The keys that a writing command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
 SHOWN_OF: Final = {"kv.user": 4}
 """Arguments that the audit log shows, where others are secret."""
 
 
-def commands_for_admins() -> dict[bytes, Command]:
-    """All commands, for users with every right."""
+def check_rights(connection: RespConnection, account: Account, command: Command, arguments: list[bytes]) -> bytes:
+    """The NOPERM reply if `account` may not run this command, or else nothing. Writes a refusal to the audit log.
+
+    The number of arguments must be valid. Raises `CallerError` if they are too malformed to name a bucket.
+    """
+    if account.everything:
+        return b""
+    if command.last_key == 1:  # The common case: one key, in a bucket that was allowed before.
+        name = arguments[1]
+        colon = name.find(b":")
+        allowed = account.readable if command.kind == READS else account.writable
+        if colon > 0 and allowed.get(name[:colon]):
+            return b""
+    for need, buckets in _needs(command, arguments):
+        if need is Need.ADMIN or need is Need.ACTION:
+            return _refuse(connection, account, command, "", b"")
+        for bucket in buckets:
+            if not (account.reads(bucket) if need is Need.READ else account.writes(bucket)):
+                return _refuse(connection, account, command, need.name.lower(), bucket)
+    return b""
+
+
+def _needs(command: Command, arguments: list[bytes]) -> list[Buckets]:
+    if command.first_key:
+        buckets = [split_name(name)[0] for name in command.keys(arguments)]
+        if command.kind == READS:
+            return [(Need.READ, buckets)]
+        sources = SOURCES.get(command.name, slice(0))
+        read = buckets[sources]
+        del buckets[sources]
+        return [(Need.READ, read), (Need.WRITE, buckets)]
+    need = NEEDS.get(command.name, Need.ADMIN)
+    found = need if isinstance(need, Need) else need(arguments)
+    if isinstance(found, bytes):
+        return [(Need.READ, [found])]
+    return [(found, [])] if isinstance(found, Need) else [found]
+
+
+def _refuse(connection: RespConnection, account: Account, command: Command, right: str, bucket: bytes) -> bytes:
+    name = account.name
+    shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
+    text = f"user '{name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
+    if right:
+        text = f"user '{name}' may not {right} bucket '{shown}'. An admin can allow it with `quorate user set`"
+    connection.server.logins.audit.denied(name, connection.address, f"{command.name} {shown}".rstrip())
+    return replies.error("NOPERM", text)
+
+
+def audited_commands() -> dict[bytes, Command]:
+    """All commands. Those that are operators' actions write to the audit log."""
     return {name: _logged(command) for name, command in ALL_COMMANDS.items()}
-
-
-def commands_for_others() -> dict[bytes, Command]:
-    """All commands, each of which asks for its right first."""
-    return {
-        name: _on_keys(command) if command.first_key else _asking(command) for name, command in ALL_COMMANDS.items()
-    }
 
 
 def _logged(command: Command) -> Command:
@@ -153,89 +203,3 @@ def _shown_of(command: Command, connection: RespConnection, arguments: list[byte
         if arguments[at].decode(errors="replace").lower() not in known:
             return at + 1
     return ARGUMENTS_SHOWN
-
-
-def lacking_right(command: Command, connection: RespConnection, arguments: list[bytes]) -> bytes:
-    """The error reply to a command for which the user of this connection lacks a right; empty: there is no such."""
-    if connection.account.everything:
-        return b""
-    lacking = _lacking_on_keys if command.first_key else _lacking
-    return lacking(command, connection, arguments)
-
-
-def _asking(command: Command) -> Command:
-    """`command`, which names no keys, for users who may lack the right to it."""
-    if NEEDS.get(command.name, Need.ADMIN) is Need.NOTHING:
-        return command
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        refusal = _lacking(command, connection, arguments)
-        if refusal:
-            connection.reply(refusal)
-        else:
-            command.handler(connection, arguments)
-
-    return command.handled_by(handler)
-
-
-def _lacking(command: Command, connection: RespConnection, arguments: list[bytes]) -> bytes:
-    need = NEEDS.get(command.name, Need.ADMIN)
-    found = need if isinstance(need, Need) else need(arguments)
-    if isinstance(found, bytes):
-        found = (Need.READ, [found])
-    if isinstance(found, tuple):
-        right, buckets = found
-        may = connection.account.reads if right is Need.READ else connection.account.writes
-        for bucket in buckets:
-            if not may(bucket):
-                return _refuse(command, connection, right.name.lower(), bucket)
-        return b""
-    if found in (Need.ADMIN, Need.ACTION):
-        return _refuse(command, connection, "", b"")
-    return b""
-
-
-def _on_keys(command: Command) -> Command:
-    """`command`, which names keys, for users who may lack the right to them."""
-    run = command.handler
-    writes = "write" in command.flags
-
-    def asking(connection: RespConnection, arguments: list[bytes]) -> None:
-        refusal = _lacking_on_keys(command, connection, arguments)
-        if refusal:
-            connection.reply(refusal)
-        else:
-            run(connection, arguments)
-
-    def on_one_key(connection: RespConnection, arguments: list[bytes]) -> None:
-        """The same, as fast as can be where the bucket has been judged."""
-        name = arguments[1]
-        colon = name.find(b":")
-        judged = connection.account.writable if writes else connection.account.readable
-        if colon > 0 and judged.get(name[:colon]):
-            run(connection, arguments)
-        else:
-            asking(connection, arguments)
-
-    return command.handled_by(on_one_key if command.last_key == 1 else asking)
-
-
-def _lacking_on_keys(command: Command, connection: RespConnection, arguments: list[bytes]) -> bytes:
-    account = connection.account
-    writes = "write" in command.flags
-    may = account.writes if writes else account.reads
-    for name in command.keys(arguments):
-        bucket, _ = split_name(name)
-        if not may(bucket):
-            return _refuse(command, connection, "write" if writes else "read", bucket)
-    return b""
-
-
-def _refuse(command: Command, connection: RespConnection, right: str, bucket: bytes) -> bytes:
-    name = connection.account.name
-    shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
-    text = f"user '{name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
-    if right:
-        text = f"user '{name}' may not {right} bucket '{shown}'. An admin can allow it with `quorate user set`"
-    connection.server.logins.audit.denied(name, connection.address, f"{command.name} {shown}".rstrip())
-    return replies.error("NOPERM", text)

@@ -22,7 +22,7 @@ from quorate.api.resp.commands.refused import refusal, shown
 from quorate.api.resp.commands.transactions import NOT_IN_TRANSACTIONS, Transaction
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.isolation_state import IsolatedRuns
-from quorate.api.resp.rights import commands_for_admins, commands_for_others, lacking_right
+from quorate.api.resp.rights import audited_commands
 from quorate.api.resp.scan_cursors import ScanCursors
 from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.api.resp.subscriptions import Subscriptions
@@ -36,8 +36,7 @@ from quorate.core.ports import Cancellable, Clock, Scheduler
 from quorate.core.sorted_sets import RecentSortedSets
 from quorate.core.store import Store
 
-_FOR_ADMINS: Final = commands_for_admins()
-_FOR_OTHERS: Final = commands_for_others()
+_COMMANDS: Final = audited_commands()
 
 
 class RespServer:
@@ -109,6 +108,7 @@ class RespServer:
         scratch = RespConnection(self, 0, self.commands_for(connection))
         scratch.authenticated = connection.authenticated
         scratch.account = connection.account
+        scratch.address = connection.address
         scratch.resp3 = connection.resp3
         scratch.isolation.scratch = True
         scratch.flush_due = True
@@ -167,23 +167,12 @@ class RespServer:
             self.on_empty()
 
     def commands_for(self, connection: RespConnection) -> dict[bytes, Command]:
-        if not connection.authenticated:
-            return COMMANDS_BEFORE_AUTHENTICATION
-        return _FOR_ADMINS if connection.account.everything else _FOR_OTHERS
+        return _COMMANDS if connection.authenticated else COMMANDS_BEFORE_AUTHENTICATION
 
     def _renew_logins(self) -> None:
-        """Users have changed: what they may do holds from now on, also on open connections."""
+        """Users have changed: their new rights also apply to open connections."""
         for connection in list(self.connections.values()):
-            if connection.login is None:
-                continue
-            login = self.logins.renewed(connection.login)
-            subscriber = connection.subscriber
-            if login is None or (subscriber is not None and not subscriber.may_stay(login.account)):
-                connection.close_after_replies()
-            elif login.account is not connection.account:
-                connection.login, connection.account = login, login.account
-                if not connection.held_because:
-                    connection.release()
+            connection.renew_login()
 
     def refuse(self, connection: RespConnection, arguments: list[bytes]) -> None:
         """Answer a command that this client cannot call now. In a transaction, queue it."""
@@ -191,11 +180,19 @@ class RespServer:
         if connection.transaction is not None:
             connection.reply(self._queue(connection, connection.transaction, arguments))
         elif connection.held_because:
-            connection.reply(replies.error("ERR", f"'{shown(name)}' was not executed: {connection.held_because}"))
+            held = replies.error("ERR", f"'{shown(name)}' was not executed: {connection.held_because}")
+            connection.reply(self._denial(connection, arguments) or held)
         elif not connection.authenticated and name.upper() in ALL_COMMANDS:
             connection.reply(replies.error("NOAUTH", "Authentication required."))
         else:
             connection.reply(refusal(name))
+
+    def _denial(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
+        """The error reply if this is a valid command to which the user has no right, or else nothing."""
+        command = _COMMANDS.get(arguments[0].upper())
+        if command is None or not command.arguments_min <= len(arguments) <= command.arguments_max:
+            return b""
+        return connection.denial(command, arguments)
 
     def _queue(self, connection: RespConnection, transaction: Transaction, arguments: list[bytes]) -> bytes:
         """Queue a command, and give the reply to it. One that would fail in any case ends the transaction."""
@@ -211,21 +208,22 @@ class RespServer:
 
     def _unfit_for_queue(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
         name = arguments[0]
-        commands = self.commands_for(connection)
-        command = commands.get(name) or commands.get(name.upper())
+        command = _COMMANDS.get(name) or _COMMANDS.get(name.upper())
         if command is None:
             return refusal(name)
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return command.wrong_number()
-        if NOT_IN_TRANSACTIONS in command.flags:
+        denied = connection.denial(command, arguments)
+        if not denied and NOT_IN_TRANSACTIONS in command.flags:
             return replies.error("ERR", f"'{command.name}' is not allowed inside a transaction")
-        return lacking_right(command, connection, arguments)
+        return denied
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        if channel == CHANNEL and sharded:
+        if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
             with suppress(CallerError):
                 self.isolated.scripts.add(message)
-        self.subscriptions.deliver(channel, message, sharded)
+        else:
+            self.subscriptions.deliver(channel, message, sharded)
 
     def flush_soon(self, connection: RespConnection) -> None:
         """Flush `connection` at the end of this turn."""

@@ -43,6 +43,7 @@ def bucket_of(kind: int, name: bytes) -> bytes:
         prefix = literal_prefix(name)
         if prefix != name and b":" not in prefix:
             return ANY.encode()
+        name = prefix  # Without escapes, as in the names that match.
     return split_name(name)[0]
 
 

@@ -64,10 +64,11 @@ def _started(connection: RespConnection, ticket: Ticket, pending: PendingReply) 
 
 
 def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
-    """Start a command when those before it on its keys are answered; its reply keeps its place. It has the rights of
-    the user who sent it, though another one may have logged in since."""
+    """Start a command when those before it on its keys are answered; its reply keeps its place. It runs with the
+    current rights of the user who sent it, even if another user has logged in since."""
     clock = connection.server.clock
     arrived_ms = clock.monotonic_ms()
+    sender = connection.login
     size = sum([len(argument) for argument in arguments])
     ticket.held_bytes += size
     connection.held_bytes += size
@@ -77,13 +78,14 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
     def start() -> None:
         connection.waited_ms = int(clock.monotonic_ms() - arrived_ms)
         resp3, connection.resp3 = connection.resp3, place.resp3
-        account, connection.account = connection.account, ticket.account
+        login, account = connection.login, connection.account
+        connection.login, connection.account = sender, connection.server.logins.rights_of(sender)
         if connection.waited_ms < limits.REQUEST_TIMEOUT_MAX_MS:
             connection.start(command, arguments)
         else:
             connection.reply(replies.failure(Failure("overloaded", TOO_LATE)))
         connection.resp3 = resp3
-        connection.account = account
+        connection.login, connection.account = login, account
         connection.waited_ms = 0
         _started(connection, ticket, connection.pending.pop())
 

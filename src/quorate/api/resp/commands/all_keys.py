@@ -42,7 +42,7 @@ def _walk(
 ) -> None:
     """Go through all keys that match, and answer with a failure if there is one."""
     connection = pending.connection
-    account, scheduler = connection.account, connection.server.scheduler
+    login, logins, scheduler = connection.login, connection.server.logins, connection.server.scheduler
     cursor = ""
 
     def ask() -> None:
@@ -54,6 +54,7 @@ def _walk(
     def on_page(page: KeysPage) -> None:
         nonlocal cursor
         cursor = page.cursor
+        account = logins.rights_of(login)  # The walk may take long, and rights may change.
         # Not from here: there may be any number of pages, and each may be answered immediately.
         on_names(pattern.names(page, account), lambda: scheduler.call_soon(ask) if cursor else done())
 
@@ -111,11 +112,13 @@ def flush(connection: RespConnection, arguments: list[bytes]) -> None:
     """FLUSHDB or FLUSHALL [ASYNC | SYNC]: both options reply when all keys are deleted."""
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
-    account, server, store = connection.account, connection.server, connection.store
+    login, server, store = connection.login, connection.server, connection.store
+    user = connection.account.name
     pending = connection.pending_reply()
     deleted = 0
 
     def on_names(names: list[bytes], go_on: Callable[[], None]) -> None:
+        account = server.logins.rights_of(login)
         found = [split_name(name) for name in names]
         targets = [(bucket, key) for bucket, key in found if account.writes(bucket)]
 
@@ -137,7 +140,7 @@ def flush(connection: RespConnection, arguments: list[bytes]) -> None:
             go_on()
 
     def log(result: str) -> None:
-        server.logins.audit.action(account.name, connection.address, arguments[0].decode().upper(), result)
+        server.logins.audit.action(user, connection.address, arguments[0].decode().upper(), result)
 
     def done() -> None:
         log(f"ok: {deleted} keys deleted")

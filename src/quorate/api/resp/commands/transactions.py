@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
-from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.fan_out import FanOut
 from quorate.api.resp.isolation import refuse_other_buckets
@@ -133,41 +133,44 @@ def _unwatch(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.OK)
 
 
-def _error(text: str) -> Command:
-    """A command that has this error for now."""
-
+def _error(text: str) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError(text)
 
-    return Command("", handler, 1, ANY_NUMBER, "")
+    return handler
 
+
+_MULTI: Final = Command("multi", _multi, 1, ANY_NUMBER, "Begin a batch of commands", CONNECTION, group=_GROUP)
+_EXEC: Final = Command("exec", _next_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP)
+_DISCARD: Final = Command("discard", _error("DISCARD without MULTI"), 1, 1, "Drop the batch", CONNECTION, group=_GROUP)
+_WATCH: Final = Command(
+    "watch",
+    _watch,
+    2,
+    ANY_NUMBER,
+    "Have the next EXEC do nothing if these keys change",
+    (*CONNECTION, "readonly", NOT_IN_TRANSACTIONS),
+    1,
+    -1,
+    1,
+    _GROUP,
+    lists=True,  # So it waits for earlier commands, and later ones wait for it.
+)
 
 _IN_TRANSACTION: Final[dict[bytes, Command]] = {
-    b"EXEC": Command("exec", _exec, 1, 1, ""),
-    b"DISCARD": Command("discard", _discard, 1, 1, ""),
-    b"MULTI": _error("MULTI calls can not be nested"),
-    b"WATCH": _error("WATCH inside MULTI is not allowed"),
+    b"EXEC": _EXEC.handled_by(_exec),
+    b"DISCARD": _DISCARD.handled_by(_discard),
+    b"MULTI": _MULTI.handled_by(_error("MULTI calls can not be nested")),
+    b"WATCH": _WATCH.handled_by(_error("WATCH inside MULTI is not allowed")),
     **ENDING,
     **HTTP,
 }
-"""What is executed at once between MULTI and EXEC. All other commands are queued."""
+"""The commands that run immediately between MULTI and EXEC. All others are queued."""
 
 COMMANDS = [
-    Command("multi", _multi, 1, ANY_NUMBER, "Begin a batch of commands", CONNECTION, group=_GROUP),
-    Command("exec", _next_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP),
-    Command("discard", _error("DISCARD without MULTI").handler, 1, 1, "Drop the batch", CONNECTION, group=_GROUP),
-    Command(
-        "watch",
-        _watch,
-        2,
-        ANY_NUMBER,
-        "Have the next EXEC do nothing if these keys change",
-        (*CONNECTION, "readonly", NOT_IN_TRANSACTIONS),
-        1,
-        -1,
-        1,
-        _GROUP,
-        lists=True,  # So it waits for earlier commands, and later ones wait for it.
-    ),
+    _MULTI,
+    _EXEC,
+    _DISCARD,
+    _WATCH,
     Command("unwatch", _unwatch, 1, 1, "Forget the watched keys", CONNECTION, group=_GROUP),
 ]

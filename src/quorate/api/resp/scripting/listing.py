@@ -6,8 +6,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.api.resp.key_patterns import KeyPattern
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import ALL_BUCKETS
 from quorate.core.limits import ISOLATED_KEYS_MAX, LIST_PAGE_KEYS_MAX
 from quorate.core.store import Failure, KeysPage
 
@@ -16,10 +14,9 @@ if TYPE_CHECKING:
 
 
 def list_names(connection: RespConnection, text: bytes, answer: Callable[[list[bytes] | Failure], None]) -> None:
-    """All names that match, and that the user of this connection may read. Raises `CallerError`."""
+    """All names that match, and that the user of this connection may read. The caller has checked the right to run
+    KEYS with this pattern. Raises `CallerError`."""
     pattern, account = KeyPattern(text), connection.account
-    if pattern.bucket != ALL_BUCKETS and not account.reads(pattern.bucket):
-        raise CallerError(f"user '{account.name}' may not read the bucket of this pattern")
     store, scheduler = connection.server.store, connection.server.scheduler
     names: list[bytes] = []
 

@@ -113,6 +113,9 @@ def _call(scratch: RespConnection, arguments: list[bytes], read_only: bool) -> b
         return replies.error("ERR", f"Unknown Redis command called from script: '{shown(name)}'")
     if not command.arguments_min <= len(arguments) <= command.arguments_max:
         return replies.error("ERR", "Wrong number of args calling Redis command from script")
+    denied = scratch.denial(command, arguments)  # Before keys are read or listed for the command.
+    if denied:
+        return denied
     if name in _WITHOUT_KEYS:
         scratch.start(command, arguments)
         return scratch.pending.pop().body or b""
