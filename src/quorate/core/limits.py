@@ -99,6 +99,10 @@ SUBSCRIBER_BYTES_MAX: Final = 32 * MIB
 """Messages that a subscriber has not read; above this it is disconnected."""
 PIPELINE_PATIENCE_MS: Final = 10_000
 """So long a command of a pipeline waits for an overloaded node."""
+BLOCKED_INPUT_BYTES_MAX: Final = 16 * MIB
+"""Commands that a client may send behind a blocking pop while it waits; above this it is disconnected."""
+PUT_BACK_MS_MAX: Final = 60_000
+"""How long a node tries to put back an element that a blocking pop could not deliver."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB
 CLIENT_OUTPUT_BYTES_LOW: Final = 1 * MIB
 CLIENT_CONNECTIONS_MAX: Final = 4096

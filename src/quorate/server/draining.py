@@ -46,3 +46,16 @@ async def drain(server: RespServer | HttpServer) -> None:
     elif clients:
         await asyncio.sleep(_LAST_BYTES_S)
     server.abort()
+    if isinstance(server, RespServer):
+        await _finish_pops(server)
+
+
+async def _finish_pops(server: RespServer) -> None:
+    """Wait, for at most `DRAIN_MS`, until blocking pops have put back the elements that they could not deliver."""
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + DRAIN_MS / 1000
+    while server.pops_in_flight:
+        if now_s() >= until_s:
+            log.error("stopping during %d blocking pops; their elements may be lost", server.pops_in_flight)
+            return
+        await asyncio.sleep(_LOOK_AGAIN_S)

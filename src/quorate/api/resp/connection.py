@@ -5,6 +5,9 @@ flight, values on their way in plus replies on their way out, and what the clien
 bounds it stops reading from the socket, so that TCP holds the client back; it never drops a command. It parses no
 further than the bounds allow either: the rest of what has arrived stays as bytes.
 
+While a blocking pop waits, the connection keeps reading, up to a bound, without running what it reads. Otherwise it
+would not notice that the client has closed the connection.
+
 The connection has no timer. The server looks at all connections now and then (`overdue`).
 
 Commands run at the same time, unless they name the same key: `key_order` decides which have to wait. Those that wait
@@ -27,6 +30,7 @@ from quorate.api.resp.commands.options import TimeLimit
 from quorate.api.resp.deadlines import LATE, Late, time_left
 from quorate.api.resp.isolation_state import IsolationState
 from quorate.api.resp.key_order import NO_KEYS, KeyOrder
+from quorate.api.resp.liveness import peer_closed
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
 from quorate.api.resp.patience import PatientStore
 from quorate.api.resp.pending_replies import PendingReply
@@ -40,6 +44,7 @@ from quorate.core.users import NOTHING, Account
 from quorate.core.wire.age import FrameAge
 
 if TYPE_CHECKING:
+    from quorate.api.resp.commands.blocking import BlockedPop
     from quorate.api.resp.commands.transactions import Transaction
     from quorate.api.resp.server import RespServer
     from quorate.api.resp.subscriptions import Subscriber
@@ -51,7 +56,7 @@ class RespConnection:
     """The protocol object of one client: has what `asyncio.Protocol` asks for, and is none by name, since an extension
     class cannot inherit from one (`quorate._compiled`)."""
 
-    def __init__(self, server: RespServer, number: int, commands: dict[bytes, Command]) -> None:
+    def __init__(self, server: RespServer, number: int, commands: dict[bytes, Command]) -> None:  # noqa: PLR0915
         self.server = server
         self.store: Store = cast(Store, PatientStore(self, server.store))
         self.number = number
@@ -78,6 +83,8 @@ class RespConnection:
         self.name, self.address = b"", ""
         self.pending: deque[PendingReply] = deque()
         """Of commands whose replies have not left, oldest first."""
+        self.blocked: dict[PendingReply, BlockedPop] = {}
+        """Blocking pops that have no reply yet, oldest first."""
         self.key_order = KeyOrder()
         self.unordered = False
         """The client does not want commands on the same key to wait for each other."""
@@ -97,7 +104,13 @@ class RespConnection:
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._closing = False
+        self._input_ended = False
+        """The client has closed its side, or this node has aborted the connection."""
         self._reading_paused = False
+        """No further command is parsed. The socket is paused too, unless a pop is blocked."""
+        self._socket_paused = False
+        self._read_ahead = bytearray()
+        """Bytes that have arrived while reading was paused."""
         self._partial_since_ms: float | None = None
         self._partial_bytes = 0
         self._writing_paused_since_ms: float | None = None
@@ -125,19 +138,31 @@ class RespConnection:
         self._parser = RequestParser()
         self.server.memory.hold(self, 0)
         self.store = self.server.store
+        self._read_ahead = bytearray()
         self.end_subscriptions()
+        for pop in list(self.blocked.values()):
+            pop.hand_over()
         self.server.forget(self)
 
     def data_received(self, data: bytes) -> None:
         self.received_ms = self.server.now_ms
         self._partial_bytes += len(data)
+        if self._reading_paused:
+            self._read_ahead += data
+            self.count_memory()
+            self._adjust_socket()
+            return
         self._parser.feed(data)
         self._process()
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: it gets the replies that it has asked for. With TLS, it has
         closed both directions."""
-        self.close_after_replies()
+        self._input_ended = True
+        if self._reading_paused and not self.encrypted:
+            self._adjust_socket()  # `_run_commands` closes the connection after the last command.
+        else:
+            self.close_after_replies()
         return not self.encrypted
 
     def pause_writing(self) -> None:
@@ -227,6 +252,20 @@ class RespConnection:
         """Does it read no more commands?"""
         return self._closing
 
+    def hung_up(self) -> bool:
+        """True if the client has closed at least its side of the connection. Costs a system call."""
+        return self._transport is None or self._input_ended or peer_closed(self._transport)
+
+    @property
+    def backlogged(self) -> bool:
+        """True if the connection cannot read further ahead of a blocked pop."""
+        return len(self._read_ahead) >= min(limits.BLOCKED_INPUT_BYTES_MAX, self.server.memory.share_bytes)
+
+    @property
+    def writing_paused(self) -> bool:
+        """True while the client is too far behind in reading its replies."""
+        return self._writing_paused_since_ms is not None
+
     @property
     def transport(self) -> asyncio.Transport | None:
         return self._transport
@@ -259,6 +298,11 @@ class RespConnection:
         self.held_because = ""
         self.commands = self.server.commands_for(self)
 
+    def block(self, pending: PendingReply, pop: BlockedPop) -> None:
+        """Register a blocking pop, and watch for the end of the connection while it waits."""
+        self.blocked[pending] = pop
+        self._adjust_socket()
+
     def end_subscriptions(self) -> None:
         if self.subscriber is not None:
             self.server.subscriptions.forget(self.subscriber)
@@ -276,6 +320,12 @@ class RespConnection:
         if not self.pending and not self._parser.repeats:
             self._close_now()
 
+    def flush_soon(self) -> None:
+        """Flush at the end of this turn of the loop."""
+        if not self.flush_due:
+            self.flush_due = True
+            self.server.flush_soon(self)
+
     # For the server.
 
     def flush(self) -> None:
@@ -287,6 +337,9 @@ class RespConnection:
         bodies = []
         while pending:
             body = pending[0].body
+            if body is None and self.blocked and pending[0] in self.blocked:
+                self.blocked[pending[0]].hand_over()
+                body = pending[0].body
             if body is None:
                 break
             bodies.append(body)
@@ -327,6 +380,7 @@ class RespConnection:
 
     def abort(self) -> None:
         """Close at once; what has not left is lost."""
+        self._input_ended = True
         if self._transport is not None:
             self._transport.abort()
 
@@ -386,8 +440,14 @@ class RespConnection:
             ):
                 arguments = next_command()
                 if arguments is None:
+                    if self._read_ahead:
+                        self._parser.feed(bytes(self._read_ahead))
+                        self._read_ahead = bytearray()
+                        continue
                     self._note_partial(commands_run)
-                    if not self._closing:
+                    if self._input_ended:
+                        self.close_after_replies()
+                    elif not self._closing:
                         self._resume_reading()
                     return False
                 commands_run += 1
@@ -471,7 +531,7 @@ class RespConnection:
         """Have what this connection holds counted with all others. It gives way if there is no room for that."""
         if self._transport is None or self._closing:
             return
-        size = self.held_bytes + self._parser.held_bytes + self._unread_bytes()
+        size = self.held_bytes + self._parser.held_bytes + len(self._read_ahead) + self._unread_bytes()
         if self.transaction is not None:
             size += self.transaction.held_bytes
         memory = self.server.memory
@@ -503,14 +563,24 @@ class RespConnection:
     def _resume_reading(self) -> None:
         if self._reading_paused:
             self._reading_paused = False
-            if self._transport is not None:
-                self._transport.resume_reading()
+            self._adjust_socket()
 
     def _pause_reading(self) -> None:
-        if not self._reading_paused and self._transport is not None:
+        if not self._reading_paused:
             self._reading_paused = True
             self._partial_since_ms = None
-            self._transport.pause_reading()
+        self._adjust_socket()
+
+    def _adjust_socket(self) -> None:
+        """Pause or resume the socket, as the state of the connection requires."""
+        watches = bool(self.blocked) and not (self._closing or self._input_ended or self.backlogged)
+        pause = self._reading_paused and not watches
+        if pause != self._socket_paused and self._transport is not None:
+            self._socket_paused = pause
+            if pause:
+                self._transport.pause_reading()
+            else:
+                self._transport.resume_reading()
 
     def _close_now(self) -> None:
         self._closing = True

@@ -113,6 +113,10 @@ class SnapshotStore:
         self.missing.update(dict.fromkeys(missing))
         return bool(missing)
 
+    def changes_other_than(self, key: Key) -> bool:
+        """True if a command has written any other key."""
+        return any(value.dot is not None for other, value in self._values.items() if other != key)
+
     def effects(self) -> list[PutRequest]:
         """What is to be written, each on condition that the key has not changed since it was read."""
         now_ms = self._clock.wall_ms()

@@ -81,6 +81,8 @@ class RespServer:
         self.taken: dict[bytes, frozenset[bytes]] = {}
         """Key → members that commands such as ZPOPMIN are taking out of it now."""
         self.isolated = IsolatedRuns()
+        self.pops_in_flight = 0
+        """Blocking pops that may have taken an element, and have neither delivered it nor put it back."""
         self.connections: dict[int, RespConnection] = {}
         """By client id, in the order of their arrival."""
         self._strangers: dict[int, RespConnection] = {}

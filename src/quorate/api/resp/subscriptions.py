@@ -9,12 +9,11 @@ A subscriber that does not read is disconnected, as in Redis: it has missed mess
 
 from __future__ import annotations
 
-import socket
-import sys
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.glob import Token, compile_glob, literal_prefix, matches
+from quorate.api.resp.liveness import keep_alive
 from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
@@ -28,8 +27,6 @@ PATTERN: Final = 1
 SHARDED: Final = 2
 """The kinds of subscriptions."""
 _MESSAGES: Final = (b"message", b"pmessage", b"smessage")
-_KEEPALIVE_S: Final = 60
-_KEEPALIVE_PROBES: Final = 3
 
 
 def readable(account: Account, kind: int, name: bytes) -> bool:
@@ -59,7 +56,7 @@ class Subscriber:
         self._late: list[bytes] = []
         """Messages that came while a transaction ran."""
         self._late_bytes = 0
-        self._keep_alive()
+        keep_alive(connection.transport)
 
     def count(self, kind: int) -> int:
         """What the confirmation of a subscription says."""
@@ -94,18 +91,6 @@ class Subscriber:
     def may_stay(self, account: Account) -> bool:
         """Does a user with these rights still have one to each subscription?"""
         return all(readable(account, kind, name) for kind, names in enumerate(self.names) for name in names)
-
-    def _keep_alive(self) -> None:
-        """Notice when the client's machine is gone: subscribers are silent, so they have no time limit."""
-        transport = self.connection.transport
-        handle = None if transport is None else transport.get_extra_info("socket")
-        if handle is None:
-            return
-        handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        if sys.platform == "linux":
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_S)
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_S)
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
 
 
 class Subscriptions:

@@ -3,6 +3,12 @@
 They look again every `LOOK_AGAIN_MS`, since an element may be added through any node. As in Redis, the connection runs
 no other command until the reply. Only buckets without conflicts have them: there, each element gets to one client.
 
+A client that has closed its connection takes nothing, and neither does a user who has lost the right. Both are checked
+before an element is removed, and again just before the reply is written. In the second case the element is put back
+(`put_back`). TCP does not distinguish a half close from a close, so a half close also ends the pop, with a null reply.
+As in Redis, the commands behind a pop that had to wait are then dropped. Once a reply is written to the socket it
+counts as delivered: the protocol has no acknowledgements.
+
 Rejected: to have nodes wake each other's clients. A message that is lost would leave a client waiting.
 """
 
@@ -13,16 +19,18 @@ from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, WRITE, Command, Handler
+from quorate.api.resp.commands.command import ANY_NUMBER, WRITE, Command
+from quorate.api.resp.commands.put_back import PutBack, Taken
 from quorate.api.resp.commands.transactions import NOT_IN_TRANSACTIONS
-from quorate.api.resp.commands.whole_collections import cells_now, removal
+from quorate.api.resp.commands.typed import of_type
+from quorate.api.resp.commands.whole_collections import removal
 from quorate.api.resp.isolation import IsolatedRun, refuse_other_buckets
+from quorate.api.resp.liveness import keep_alive
 from quorate.core.cells import LIST, SORTED_SET
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
-from quorate.core.record import Cells
 from quorate.core.sorted_sets import SortedSet
-from quorate.core.store import Failure
+from quorate.core.store import Collection, Failure, GetRequest, GetResult
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -31,73 +39,190 @@ if TYPE_CHECKING:
 LOOK_AGAIN_MS: Final = 100
 _TIMEOUT_S_MAX: Final = 1e9
 _WHY: Final = "two clients could get the same element"
+_AGAIN: Final = b"again"
+"""The result of an attempt that shares its run with a pop from another key. If a run writes two keys and the second
+write fails, the element of the first is lost."""
+_BACKLOG: Final = replies.error(
+    "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
+)
 
-Choose = Callable[[Cells, bool], tuple[bytes, list[bytes]]]
-"""The name of the cell that is taken, and what the reply has of it (`resp3`)."""
+Choose = Callable[[bytes, Collection, bool], tuple[bytes, Taken, list[bytes]]]
+"""For a key, its collection and `resp3`: the name of the cell to remove, its element, and its part of the reply."""
 
 
-class _Waiting:
-    """A client that waits for an element."""
+class BlockedPop:
+    """A client that waits for an element. It is in `connection.blocked` until it has its reply."""
 
     def __init__(
-        self, connection: RespConnection, names: list[bytes], kind: bytes, choose: Choose, timeout_s: float
+        self,
+        connection: RespConnection,
+        command: Command,
+        arguments: list[bytes],
+        kind: bytes,
+        choose: Choose,
+        timeout_s: float,
     ) -> None:
         self._connection = connection
-        self._names = names
-        self._keys = [split_name(name) for name in names]
+        self._server = connection.server
+        self._login = connection.login
+        self._command = command
+        self._arguments = arguments
+        self._names = arguments[1:-1]
+        self._keys = [split_name(name) for name in self._names]
         self._kind = kind
         self._choose = choose
-        self._clock = connection.server.clock
-        self._ends_ms = self._clock.monotonic_ms() + 1000 * (timeout_s or _TIMEOUT_S_MAX)
+        self._ends_ms = self._server.clock.monotonic_ms() + 1000 * (timeout_s or _TIMEOUT_S_MAX)
         self._pending = connection.pending_reply()
+        self._null = replies.null_array(self._pending.resp3)
+        self._next_look: object | None = None
+        """Identifies the timer that is to start the next attempt; None: an attempt is in flight."""
+        self._waited = False
+        """An attempt has found all keys empty."""
+        self._refusal = b""
+        """The reply, once it is clear that this pop must take nothing."""
+        self._taken: Taken | None = None
+        """By the current attempt, which may still fail."""
+        self._reply = b""
+        """With the element, between its removal and `hand_over`."""
+        connection.block(self._pending, self)
 
     def look(self) -> None:
-        IsolatedRun(self._connection, self._keys, self._take, self._on_taken).start()
+        """Make one attempt to take an element."""
+        self._next_look = None
+        connection = self._connection
+        # An element must not wait in this node's memory behind a reply that may take any time.
+        ready = next(iter(connection.blocked)) is self._pending and not connection.writing_paused
+        if (self._waited or not ready) and not self._may_take():
+            self._finish(self._refusal)
+        elif ready:
+            self._server.pops_in_flight += 1
+            IsolatedRun(connection, self._keys, self._take, self._on_attempt).start()
+        else:
+            self._look_later(LOOK_AGAIN_MS)
+
+    def hand_over(self) -> None:
+        """Deliver the element if there is one, or put it back. The connection writes this reply next, or is lost."""
+        reply, self._reply = self._reply, b""
+        if not reply:
+            return
+        if self._may_deliver():
+            self._end_attempt()
+            self._finish(reply)
+        else:
+            assert self._taken is not None, "the reply has an element"
+            PutBack(self._connection, self._taken, self._on_put_back).start()
+
+    def _may_deliver(self) -> bool:
+        connection = self._connection
+        if not self._refusal:
+            account = self._server.logins.rights_of(self._login)
+            self._refusal = connection.denial(self._command, self._arguments, account)
+        if not self._refusal and connection.hung_up():
+            self._refusal = self._null
+        if not self._refusal and self._waited and connection.backlogged:
+            self._refusal = _BACKLOG  # The end of the connection could be hidden behind the unread commands.
+        return not self._refusal
+
+    def _may_take(self) -> bool:
+        """A node that shuts down still delivers what it has taken, but takes no more."""
+        if self._may_deliver() and self._connection.closing:
+            self._refusal = self._null
+        return not self._refusal
 
     def _take(self, snapshot: SnapshotStore) -> bytes:
-        """Of the first key that has any: its name, and the element. Empty: there is none."""
-        for name in self._names:
-            cells = cells_now(snapshot, name, self._kind)
-            if isinstance(cells, Failure):
-                return replies.failure(cells)
-            if cells:
-                taken, parts = self._choose(cells, self._pending.resp3)
-                snapshot.put(removal(name, [taken]), lambda _: None)
-                return replies.array([replies.bulk(name), *parts])
+        """Remove an element of the first key that has one, and give the reply. Empty: all keys are empty."""
+        self._taken = None
+        for name, key in zip(self._names, self._keys, strict=True):
+            found: list[GetResult | Failure] = []
+            snapshot.get(GetRequest(*key), of_type(self._kind, found.append))
+            if isinstance(found[0], Failure):
+                return replies.failure(found[0])
+            collection = found[0].collection
+            if collection is None or not collection.cells:
+                continue
+            if not self._may_take():
+                return self._refusal
+            if snapshot.changes_other_than(key):
+                return _AGAIN
+            cell, self._taken, parts = self._choose(name, collection, self._pending.resp3)
+            snapshot.put(removal(name, [cell]), lambda _: None)
+            return replies.array([replies.bulk(name), *parts])
         return b""
 
-    def _on_taken(self, reply: bytes | Failure | None) -> None:
-        if isinstance(reply, Failure):
-            self._pending.fill(replies.failure(reply))
-        elif reply:
-            self._pending.fill(reply)
-        else:
-            left_ms = self._ends_ms - self._clock.monotonic_ms()
-            if left_ms <= 0 or self._connection.closing:
-                self._pending.fill(replies.null_array(self._pending.resp3))
+    def _on_attempt(self, reply: bytes | Failure | None) -> None:
+        if isinstance(reply, bytes) and self._taken is not None:
+            self._reply = reply
+            self._pending.hold(len(reply))
+            if self._connection.open:
+                self._connection.flush_soon()
             else:
-                self._connection.server.scheduler.call_later(min(LOOK_AGAIN_MS, left_ms), self.look)
+                self.hand_over()
+            return
+        self._end_attempt()
+        if isinstance(reply, Failure):
+            self._finish(replies.failure(reply))
+        elif reply is _AGAIN:
+            self._look_later(0)
+        elif reply:
+            self._finish(reply)
+        else:
+            self._wait()
+
+    def _on_put_back(self) -> None:
+        self._end_attempt()
+        self._finish(self._refusal)
+
+    def _end_attempt(self) -> None:
+        self._server.pops_in_flight -= 1
+
+    def _wait(self) -> None:
+        if not self._waited:
+            self._waited = True
+            keep_alive(self._connection.transport)
+        left_ms = self._ends_ms - self._server.clock.monotonic_ms()
+        if left_ms <= 0 or not self._may_take():
+            self._finish(self._refusal or self._null)
+        else:
+            self._look_later(min(LOOK_AGAIN_MS, left_ms))
+
+    def _finish(self, reply: bytes) -> None:
+        connection = self._connection
+        del connection.blocked[self._pending]
+        if reply is _BACKLOG or (self._waited and self._refusal and connection.hung_up()):
+            connection.close_after_replies()
+        self._pending.fill(reply)
+        following = next(iter(connection.blocked.values()), None)
+        if following is not None and following._next_look is not None:
+            following._look_later(0)
+
+    def _look_later(self, delay_ms: float) -> None:
+        """Replaces an earlier timer."""
+        token = self._next_look = object()
+        self._server.scheduler.call_later(delay_ms, lambda: self.look() if self._next_look is token else None)
 
 
 def _element(last: bool) -> Choose:
-    def choose(cells: Cells, resp3: bool) -> tuple[bytes, list[bytes]]:
-        cell = cells[-1 if last else 0]
+    def choose(name: bytes, collection: Collection, resp3: bool) -> tuple[bytes, Taken, list[bytes]]:
+        cell = collection.cells[-1 if last else 0]
         assert isinstance(cell.value, bytes), "elements are assigned"
-        return cell.name, [replies.bulk(cell.value)]
+        undo = [b"RPUSH" if last else b"LPUSH", name, cell.value]
+        return cell.name, Taken(name, LIST, cell.value, undo, collection.expiry_ms), [replies.bulk(cell.value)]
 
     return choose
 
 
 def _member(last: bool) -> Choose:
-    def choose(cells: Cells, resp3: bool) -> tuple[bytes, list[bytes]]:
-        entries = SortedSet(cells).entries()
+    def choose(name: bytes, collection: Collection, resp3: bool) -> tuple[bytes, Taken, list[bytes]]:
+        entries = SortedSet(collection.cells).entries()
         score, member = max(entries) if last else min(entries)
-        return SORTED_SET + member, [replies.bulk(member), replies.double(score, resp3)]
+        undo = [b"ZADD", name, b"NX", replies.number_text(score), member]
+        taken = Taken(name, SORTED_SET, member, undo, collection.expiry_ms)
+        return SORTED_SET + member, taken, [replies.bulk(member), replies.double(score, resp3)]
 
     return choose
 
 
-def _popping(name: str, kind: bytes, choose: Choose) -> Handler:
+def _blocking(name: str, kind: bytes, choose: Choose, which: str) -> Command:
     """The command, key [key …] and timeout"""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -109,16 +234,13 @@ def _popping(name: str, kind: bytes, choose: Choose) -> Handler:
             timeout_s = -1.0
         if not isfinite(timeout_s) or timeout_s < 0:
             raise CallerError("timeout is not a float or negative: it is in seconds, and 0 is for ever")
-        _Waiting(connection, arguments[1:-1], kind, choose, min(timeout_s, _TIMEOUT_S_MAX)).look()
+        BlockedPop(connection, command, arguments, kind, choose, min(timeout_s, _TIMEOUT_S_MAX)).look()
 
-    return handler
-
-
-def _blocking(name: str, kind: bytes, choose: Choose, which: str) -> Command:
     flags = (*WRITE, "noscript", "blocking", NOT_IN_TRANSACTIONS)
     summary = f"Take the {which}, and wait for one if there is none"
     group = "list" if kind == LIST else "sorted-set"
-    return Command(name, _popping(name, kind, choose), 3, ANY_NUMBER, summary, flags, 1, -2, 1, group, lists=True)
+    command = Command(name, handler, 3, ANY_NUMBER, summary, flags, 1, -2, 1, group, lists=True)
+    return command
 
 
 COMMANDS = [

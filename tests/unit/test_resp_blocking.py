@@ -1,0 +1,183 @@
+"""A blocking pop takes nothing for a client that has left or lost its right, whenever that happens."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.core import limits
+from quorate.core.store import Failure, PutRequest
+from tests.unit.isolated_sessions import Client, Clients
+from tests.unit.user_examples import PASSWORD, SHOP, user
+
+KEY = "carts:jobs"
+POPS = [entry.name for entry in ALL_COMMANDS.values() if "blocking" in entry.flags]
+ENDINGS: dict[str, Callable[[Client], object]] = {
+    "close": lambda client: client.connection.eof_received(),
+    "reset": lambda client: client.connection.connection_lost(ConnectionResetError()),
+    "revoked": lambda client: client.connection.server.logins.renew({"shop": user(read=("carts",))}),
+    "deleted": lambda client: client.connection.server.logins.renew({}),
+}
+
+
+def worker_of(clients: Clients) -> Client:
+    clients.servers[1].logins.renew({"shop": SHOP})
+    worker = clients.client()
+    assert worker.call("AUTH", "shop", PASSWORD) == b"OK"
+    return worker
+
+
+def fill(client: Client, pop: str) -> None:
+    client.call(*(("ZADD", KEY, 0.1, "a", "inf", "b") if "z" in pop else ("RPUSH", KEY, "a", "b")))
+
+
+def content(client: Client, pop: str) -> Any:
+    return client.call(*(("ZRANGE", KEY, 0, -1, "WITHSCORES") if "z" in pop else ("LRANGE", KEY, 0, -1)))
+
+
+def on_first_write(
+    clients: Clients,
+    monkeypatch: pytest.MonkeyPatch,
+    then: Callable[[], object],
+    *failures: tuple[Failure, bool] | None,
+) -> list[PutRequest]:
+    """Call `then` when node 1 begins its next write. Later writes report `failures`: (which, is it done anyway?)."""
+    node, writes, left = clients.cluster.nodes[1], list[PutRequest](), list(failures)
+    put = node.put
+
+    def watched(request: PutRequest, reply: Callable[[Any], None]) -> None:
+        writes.append(request)
+        if len(writes) == 1:
+            then()
+        elif left and (planned := left.pop(0)):
+            failure, done = planned
+            put(request, lambda _: reply(failure)) if done else reply(failure)
+            return
+        put(request, reply)
+
+    monkeypatch.setattr(node, "put", watched)
+    return writes
+
+
+@pytest.mark.parametrize("pop", POPS)
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_pop_that_has_ended_takes_nothing(pop: str, ending: str) -> None:
+    clients = Clients()
+    worker, producer = worker_of(clients), clients.client()
+    assert worker.together((pop, KEY, 0), ("PING",)) == []
+    assert worker.transport.reading, "or the node would not notice a close"
+    ENDINGS[ending](worker)
+    fill(producer, pop)
+    replies = worker.replies(300)
+    assert len(content(producer, pop)) == (4 if "z" in pop else 2)
+    if ending in ("revoked", "deleted"):
+        assert replies[0].startswith("NOPERM")
+    assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
+
+
+@pytest.mark.parametrize("pop", POPS)
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_an_element_that_cannot_be_delivered_is_put_back(
+    pop: str, ending: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3)
+    worker, producer = worker_of(clients), clients.client(2)
+    fill(producer, pop)
+    before = content(producer, pop)
+    writes = on_first_write(clients, monkeypatch, lambda: ENDINGS[ending](worker))
+    assert not any(isinstance(reply, list) for reply in worker.together((pop, KEY, 0)))
+    assert len(writes) == 2 and content(producer, pop) == before
+    assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
+
+
+def test_the_last_element_returns_with_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients(3)
+    worker, producer = worker_of(clients), clients.client(2)
+    *_, expiry = producer.together(("RPUSH", KEY, "job"), ("EXPIRE", KEY, 100), ("PEXPIRETIME", KEY))
+    on_first_write(clients, monkeypatch, worker.connection.eof_received)
+    assert worker.together(("BRPOP", KEY, 0)) == [None]
+    assert producer.together(("LRANGE", KEY, 0, -1), ("PEXPIRETIME", KEY)) == [[b"job"], expiry]
+
+
+@pytest.mark.parametrize("kind, done", [("unavailable", False), ("unknown", False), ("unknown", True)])
+def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients(3)
+    worker, producer = worker_of(clients), clients.client(2)
+    producer.call("RPUSH", KEY, "job", "job")
+    on_first_write(clients, monkeypatch, worker.connection.eof_received, (Failure(kind, "no quorum"), done))
+    worker.send(("BRPOP", KEY, 0))
+    assert worker.replies(1_000) == [None]
+    assert producer.call("LRANGE", KEY, 0, -1) == [b"job", b"job"]
+
+
+def test_a_node_that_stops_delivers_what_it_has_taken_and_takes_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients(3)
+    first, second, producer = clients.client(), clients.client(), clients.client(2)
+    producer.call("RPUSH", KEY, "a", "b")
+    on_first_write(clients, monkeypatch, lambda: [one.connection.close_after_replies() for one in (first, second)])
+    first.send(("BLPOP", KEY, 0))
+    second.send(("BLPOP", KEY, 0))
+    assert first.replies() == [[KEY.encode(), b"a"]] and second.replies() == [None]
+    assert producer.call("LRANGE", KEY, 0, -1) == [b"b"]
+
+
+def test_commands_behind_a_waiting_pop_run_in_order() -> None:
+    clients = Clients()
+    worker = clients.client()
+    worker.send(("BLPOP", KEY, 0), ("ECHO", 0))
+    for number in range(1, 4):
+        assert worker.together(("ECHO", number)) == []
+    clients.client().call("RPUSH", KEY, "a")
+    assert worker.replies(200) == [[KEY.encode(), b"a"], b"0", b"1", b"2", b"3"]
+    assert worker.call("PING") == b"PONG"
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_half_close_drops_later_commands_only_behind_a_pop_that_waits(waits: bool) -> None:
+    clients = Clients(3)
+    worker = clients.client()
+    worker.call("RPUSH", "other" if waits else KEY, "a")
+    worker.send(("BLPOP", KEY, 0))
+    worker.send(("SET", "k", "v"), ("GET", "k"))
+    worker.connection.eof_received()
+    assert worker.replies(300) == ([None] if waits else [None, b"OK", b"v"])
+    assert worker.transport.closed
+
+
+def test_a_client_that_sends_too_much_behind_a_waiting_pop_is_disconnected() -> None:
+    """The node stops reading, so it could not notice a close."""
+    clients = Clients()
+    worker, producer = clients.client(), clients.client()
+    worker.together(("BLPOP", KEY, 0))
+    for _ in range(limits.BLOCKED_INPUT_BYTES_MAX // limits.MIB):
+        assert worker.transport.reading
+        worker.send(("ECHO", bytes(limits.MIB)))
+    assert not worker.transport.reading
+    producer.call("RPUSH", KEY, "a")
+    [error] = worker.replies(200)
+    assert error.startswith("ERR") and worker.transport.closed
+    assert producer.call("LLEN", KEY) == 1
+
+
+def test_an_element_is_not_taken_while_its_reply_could_not_leave() -> None:
+    clients = Clients()
+    worker, producer = clients.client(), clients.client()
+    producer.call("RPUSH", KEY, "a")
+    worker.together(("KV.CLUSTER", "UNORDERED"), ("BLPOP", "empty", 1), ("BLPOP", KEY, 0.1))
+    assert producer.call("LLEN", KEY) == 1
+    assert worker.replies(1_000) == [None, [KEY.encode(), b"a"]]
+
+
+def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second and the third pop wait for the first, and then share a run."""
+    clients = Clients(3)
+    workers, producer = [clients.client() for _ in range(3)], clients.client(2)
+    producer.together(("RPUSH", "high", 1, 2), ("RPUSH", "low", 3))
+    on_first_write(clients, monkeypatch, lambda: None, None, (Failure("unavailable", "no quorum"), False))
+    for worker in workers:
+        worker.send(("BLPOP", "high", "low", 0))
+    assert [worker.replies() for worker in workers[:2]] == [[[b"high", b"1"]], [[b"high", b"2"]]]
+    assert producer.call("LRANGE", "low", 0, -1) == [b"3"]
