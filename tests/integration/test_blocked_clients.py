@@ -1,0 +1,86 @@
+"""Clients that leave during a blocking pop, on real sockets: only these show a close behind unread bytes."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+
+import pytest
+import redis
+
+from tests.certificates import Authority
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
+from tests.settled import eventually
+from tests.unit.resp_session import command
+
+pytestmark = pytest.mark.integration
+
+HOST = "127.0.0.1"
+BEHIND = {"nothing": b"", "a command": command("PING"), "megabytes": command("ECHO", bytes(100_000)) * 80}
+
+
+class Node:
+    """One node that accepts clients with and without TLS."""
+
+    def __init__(self, cluster: Cluster, authority: Authority) -> None:
+        self._authority = authority
+        self._port = int(cluster.address(1).rpartition(":")[2])
+        self.admin = redis.Redis(HOST, self._port, socket_timeout=EVENT_TIMEOUT_S)
+
+    def connect(self, tls: bool) -> socket.socket:
+        client = socket.create_connection((HOST, self._port), EVENT_TIMEOUT_S)
+        return self._authority.context().wrap_socket(client, server_hostname=HOST) if tls else client
+
+    def wait_until_alone(self) -> None:
+        eventually("the node has noticed the close", lambda: len(self.admin.client_list()) == 1)  # type: ignore[arg-type]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    path = tmp_path_factory.mktemp("blocked")
+    cluster = Cluster(plan_on_free_ports(path / "data", nodes=1, partitions=16, engine="memory"))
+    authority = Authority(path / "ca.pem")
+    authority.issue(path / "node.pem", HOST)
+    cluster.node(1)._command += ["--tls-certificate", str(path / "node.pem"), "--tls-optional"]
+    try:
+        cluster.start()
+        assert cluster.cli("bucket", "set", "jobs", "conflicts=none").returncode == 0
+        made = Node(cluster, authority)
+        yield made
+        made.admin.close()
+        assert "Traceback" not in cluster.logs()
+    finally:
+        cluster.close()
+
+
+def reset_on_close(client: socket.socket) -> None:
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+@pytest.mark.parametrize("behind", BEHIND)
+@pytest.mark.parametrize("ending", ["close", "half close", "reset"])
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_a_client_that_has_left_takes_nothing(node: Node, tls: bool, ending: str, behind: str) -> None:
+    key = f"jobs:{tls} {ending} {behind}"
+    with node.connect(tls) as worker:
+        worker.sendall(command("PING") + command("BRPOP", key, 0))
+        assert worker.recv(100) == b"+PONG\r\n"
+        worker.sendall(BEHIND[behind])
+        if ending == "half close":
+            worker.shutdown(socket.SHUT_WR)
+        else:
+            if ending == "reset":
+                reset_on_close(worker)
+            worker.close()
+        node.wait_until_alone()
+        node.admin.lpush(key, "job")
+        assert node.admin.brpop(["jobs:empty"], 0.2) is None  # type: ignore[arg-type]  # Longer than a pop sleeps.
+        assert node.admin.lrange(key, 0, -1) == [b"job"]
+
+
+def test_ordinary_commands_are_answered_after_a_half_close(node: Node) -> None:
+    with node.connect(tls=False) as client, client.makefile("rb") as replies:
+        client.sendall(command("INCR", "jobs:count") * 2_000)
+        client.shutdown(socket.SHUT_WR)
+        assert sorted(int(line[1:]) for line in replies) == list(range(1, 2_001))
