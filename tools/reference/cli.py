@@ -37,7 +37,7 @@ def page() -> str:
     index = [(task, ", ".join(f"[{name}](#quorate-{name})" for name in names)) for task, names in GROUPS.items()]
     return document(
         "Command line",
-        "`quorate COMMAND --help` shows the same descriptions, with examples.",
+        "Each command's `--help` shows the same description, with examples.",
         table(("task", "commands"), index),
         "## Common options",
         "Every command that connects to a cluster takes these options. The others take `--json` too.",
@@ -62,7 +62,7 @@ def _section(command: click.Command, context: click.Context) -> Iterator[str]:
     summary, *details = map(_paragraph, inspect.cleandoc(command.help or "").split("\n\n"))
     yield f"### quorate {name}"
     if name in _DESCRIBED_ELSEWHERE:
-        yield f"{summary} See [how it is used]({_DESCRIBED_ELSEWHERE[name]}), and `--help` for its options."
+        yield f"{summary}\nSee [how to use it]({_DESCRIBED_ELSEWHERE[name]}), and `--help` for its options."
         return
     arguments = [piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
     if arguments and not isinstance(command, click.Group):
@@ -88,7 +88,7 @@ def _paragraph(text: str) -> str:
 def _marked(text: str) -> str:
     """`text` on one line, with the names of options as code."""
     pieces = " ".join(text.split()).split("`")
-    pieces[::2] = [re.sub(r"(?<![\w-])--[a-z][a-z-]*( (K|FILE)\b)?", r"`\g<0>`", piece) for piece in pieces[::2]]
+    pieces[::2] = [re.sub(r"(?<![\w-])--[a-z][a-z-]*( K\b| FILE\b| '')?", r"`\g<0>`", piece) for piece in pieces[::2]]
     return "`".join(pieces)
 
 

@@ -36,12 +36,12 @@ ID_DIGITS_MIN = 6
 def force_command(
     lost: tuple[str, ...], even_if_running: bool, node: str, password: str | None, as_json: bool, yes: bool
 ) -> None:
-    """Remove nodes that are lost for good, without the consent of a majority.
+    """Remove nodes that are lost for good, without a majority.
 
     Name all lost nodes in one command. Use it if `quorate replace` and `quorate leave` cannot remove them:
 
     \b
-    - The remaining nodes are no majority.
+    - The remaining nodes are not a majority.
     - Several nodes are lost at the same time.
     - Too few nodes would remain for a bucket's n, and you have no new node.
 

@@ -36,8 +36,9 @@ def status_command(node: str, password: str | None, as_json: bool, each: bool) -
                 up, down, or suspected (fallbacks take its writes)
     free        disk space
     hints       writes that the node keeps for unreachable replicas
-    gets, puts  requests that the node has coordinated since its start, and of them
-    failed      those that failed; p99 is the latency in ms, of the last seconds
+    gets, puts  requests that the node has coordinated since it started
+    failed      how many of them failed
+    p99         latency in the last few seconds, in ms
     in flight   current requests, and the limit above which the node sheds load
     compared    partitions that were compared with another replica since the start,
                 and the time in which all of them were

@@ -47,7 +47,7 @@ OnProgress = Callable[[dict[str, Any]], None]
 def transfers_command(watch: bool, node: str, password: str | None, as_json: bool) -> None:
     """Show the change of members or buckets that is in progress: its stage, and what it waits for.
 
-    --watch with --json prints the last answer, when the change has ended.
+    With --watch, --json prints one result, when the change has ended.
     """
     with ClusterLink(node, password) as link:
         document = link.ask("KV.TRANSFERS")

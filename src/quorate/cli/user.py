@@ -60,7 +60,7 @@ def list_command(node: str, password: str | None, as_json: bool) -> None:
 )
 @click.argument("name")
 @click.option(
-    "--read", multiple=True, metavar="BUCKET", help="A bucket that the user may read; 'app*': all that start so."
+    "--read", multiple=True, metavar="BUCKET", help="A bucket that the user may read; 'app*' matches a prefix."
 )
 @click.option("--write", multiple=True, metavar="BUCKET", help="A bucket that the user may read and write.")
 @click.option("--admin/--no-admin", default=None, help="Give the user every right.")
