@@ -28,7 +28,7 @@ from quorate_testing.sim.run import SimOptions, Simulation
 HOUR_MS = 3_600_000
 AWAY = 3
 HINT_MS = 600_000
-"""How long a hint waits for its home before the other replicas get it: minutes here, and hours by default."""
+"""How long a hint waits for its replica before the other replicas get it: minutes here, hours by default."""
 
 
 class Story:

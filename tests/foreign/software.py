@@ -32,11 +32,11 @@ class Software:
         return _TEST.findall(self.path.read_text(encoding="utf-8"))
 
 
-SET_NX = SETNX = "conditions need a bucket without conflicts"
-SCRIPT = "scripts need a bucket without conflicts"
-WATCH = "WATCH needs a bucket without conflicts"
+SET_NX = SETNX = "conditions need a conflicts=none bucket"
+SCRIPT = "scripts need a conflicts=none bucket"
+WATCH = "WATCH needs a conflicts=none bucket"
 WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH)
-"""What works in buckets without conflicts."""
+"""Refusals that do not occur in `conflicts=none` buckets."""
 
 DJANGO = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
 _FLASK = (

@@ -37,7 +37,7 @@ def test_a_pipeline_is_a_transaction(cluster: RunningCluster, protocol: int) -> 
             client.pipeline().set(keys[0], "new").sort(keys[0]).execute()
         assert client.get(keys[0]) == keys[0].encode()
         with (
-            pytest.raises(ResponseError, match="WATCH needs a bucket without conflicts"),
+            pytest.raises(ResponseError, match="WATCH needs a conflicts=none bucket"),
             client.pipeline() as pipeline,
         ):
             pipeline.watch(keys[0])

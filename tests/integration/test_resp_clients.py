@@ -117,7 +117,7 @@ def test_redis_py(cluster: RunningCluster, protocol: int) -> None:
         for i in range(20):
             pipeline.set(f"{bucket}:p{i}", i).get(f"{bucket}:p{i}")
         assert pipeline.execute() == [result for i in range(20) for result in (True, str(i).encode())]
-        with pytest.raises(ResponseError, match="conditions need a bucket without conflicts"):
+        with pytest.raises(ResponseError, match="conditions need a conflicts=none bucket"):
             client.set(key, "x", nx=True)
 
 

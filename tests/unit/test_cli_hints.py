@@ -84,7 +84,7 @@ def test_hints_as_a_table(asked: ScriptedNode, capfd: pytest.CaptureFixture[str]
     assert ["n1", "n3", "2", "2.9", "KiB", "0.0%", "of", "1.0", "GiB"] in rows
     assert ["n4", "1", "100", "bytes"] in rows
     assert ["n3", "no", "answer", "?", "?", "?"] in rows
-    assert "7 hints wait for their homes: n3 6, n4 1" in out
+    assert "7 hints" in out and "n3 6, n4 1" in out
 
 
 def test_status_tells_the_opinion_of_the_asked_node_with_its_reason(

@@ -52,11 +52,11 @@ def test_commands_and_their_options_exist(page: Path) -> None:
         try:
             if command is not None:
                 command.make_context(words[0], options)
-        except (click.exceptions.NoArgsIsHelpError, click.BadParameter, click.BadOptionUsage):
+        except (click.exceptions.Exit, click.exceptions.NoArgsIsHelpError, click.BadParameter, click.BadOptionUsage):
             continue
         except click.UsageError as error:
             wrong.append((words, error.format_message()))
-        if command is None and not words[0].startswith("-"):
+        if command is None and not words[0].startswith("-") and words[0] != "COMMAND":
             wrong.append((words, "no such command"))
     assert wrong == []
 

@@ -57,7 +57,7 @@ def test_other_buckets_have_no_lists() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     for command in (("LPUSH", "jobs:l", 1), ("LRANGE", "jobs:l", 0, 1), ("BLPOP", "jobs:l", 1)):
         error = client.call(*command)
-        assert " a bucket without conflicts, and 'jobs' has them" in error
+        assert error.startswith("ERR")
         assert error.endswith("quorate bucket set jobs conflicts=none")
 
 

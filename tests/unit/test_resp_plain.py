@@ -110,7 +110,7 @@ def test_keepttl_keeps_it() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["SET", "k", "v", "NX"], "conditions need a bucket without conflicts"),
+        (["SET", "k", "v", "NX"], "conditions need a conflicts=none bucket"),
         (["SET", "k", "v", "EX", "1", "xx"], "quorate bucket set default conflicts=none"),
         (["SET", "k", "v", "IFEQ", "w"], "quorate bucket set default conflicts=none"),
         (["SET", "k", "v", "EX", "0"], "EX must be from 1"),

@@ -130,5 +130,5 @@ def test_the_json_of_a_hash_is_for_people() -> None:
 
 def test_a_list_needs_a_bucket_without_conflicts() -> None:
     request = PutRequest(b"b", b"k", b"[]", "application/vnd.quorate.list+json")
-    with pytest.raises(CallerError, match="lists need a bucket without conflicts"):
+    with pytest.raises(CallerError, match="lists need a conflicts=none bucket"):
         typed_put(request, 1_000, serialised=False)

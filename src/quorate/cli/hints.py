@@ -30,18 +30,18 @@ def hints_command(node: str, password: str | None, as_json: bool) -> None:
 
 
 def _print(document: dict[str, Any]) -> None:
-    table = table_of("node", "keeps for", "hints", "size", "of its bound")
+    table = table_of("node", "for replica", "hints", "size", "of its limit")
     for name, kept in document["nodes"].items():
         if kept is None:
             table.add_row(name, "no answer", *("?",) * 3)
             continue
         share = f"{kept['bytes'] / kept['bytes_max']:.1%} of {size_text(kept['bytes_max'])}"
         if not kept["homes"]:
-            table.add_row(name, "nobody", "0", size_text(0), share)
+            table.add_row(name, "none", "0", size_text(0), share)
         for index, (home, count) in enumerate(kept["homes"].items()):
             holder = name if index == 0 else ""
             table.add_row(holder, home, str(count["hints"]), size_text(count["bytes"]), "" if index else share)
     show_table(table)
     if document["hints"]:
         each = ", ".join(f"{home} {count['hints']}" for home, count in document["homes"].items())
-        click.echo(f"{document['hints']} hints wait for their homes: {each}")
+        click.echo(f"{document['hints']} hints wait for their replicas: {each}")

@@ -46,7 +46,7 @@ class Lock:
     async def acquire(self) -> int:
         """Wait for the lock, and take it; gives the fencing token.
 
-        Raises `LockNotHeld` if other clients hold it until the timeout, `CallerError` in a bucket with conflicts, and
+        Raises `LockNotHeld` if other clients hold it until the timeout, `CallerError` in an always-writable bucket, and
         `Unavailable` or `OutcomeUnknown` if the nodes do not answer. In the last case, and if the task is cancelled,
         the lock may be taken; it then expires.
         """

@@ -250,13 +250,13 @@ class BucketTable(msgspec.Struct, frozen=True):
 def needs_serialised(
     bucket: bytes,
     what: str = "conditions need",
-    why: str = "two clients could both be told that their condition is met",
+    why: str = "two clients could both meet the same condition",
 ) -> str:
-    """Why something is refused in a bucket with conflicts, and what to do."""
+    """The error for a feature that an always-writable bucket refuses, with the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return (
-        f"{what} a bucket without conflicts, and '{name}' has them: {why}. To change it: quorate bucket set {name} "
-        "conflicts=none"
+        f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. To change it: "
+        f"quorate bucket set {name} conflicts=none"
     )
 
 

@@ -45,7 +45,7 @@ SIBLINGS_MAX: Final = 100
 ENDED_MAX: Final = 16
 """How many operations an event remembers to have put an end to: the latest."""
 REGISTER_OPERATIONS_MAX: Final = 64
-"""How many of its last writes a key without conflicts recognises when they are repeated."""
+"""How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 
 # The client port (RESP).
 COMMAND_BYTES_MAX: Final = 64 * MIB
@@ -325,7 +325,7 @@ SWEEP_INTERVAL_MIN_MS: Final = 60_000
 SWEEP_PAUSE_MS: Final = 50.0
 """Between two chunks of a sweep, which makes it slow even where nothing else is going on."""
 
-# Staleness (docs/consistency.md).
+# Staleness (docs/use/consistency.md).
 STALENESS_GENERATION_MS: Final = 60_000
 """Figures are of the requests of the last one or two of these."""
 STALENESS_SAMPLES_MIN: Final = 1_000

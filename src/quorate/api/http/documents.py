@@ -36,7 +36,7 @@ def timestamp(unix_ms: int) -> str:
 
 
 class Base64(msgspec.Struct, frozen=True):
-    """Bytes that are no UTF-8 text."""
+    """Bytes that are not UTF-8 text."""
 
     base64: bytes
 
@@ -95,7 +95,7 @@ class RangeDocument(msgspec.Struct, frozen=True):
 
 
 class QuorumDocument(msgspec.Struct, frozen=True):
-    """What a change of a bucket that is under way leads to."""
+    """A bucket's properties after the change in progress."""
 
     n: int
     r: int
@@ -105,7 +105,7 @@ class QuorumDocument(msgspec.Struct, frozen=True):
 
 
 class BucketDocument(msgspec.Struct, frozen=True):
-    """A bucket and what it declares."""
+    """A bucket and its properties."""
 
     bucket: Name
     properties: BucketProperties
@@ -114,7 +114,7 @@ class BucketDocument(msgspec.Struct, frozen=True):
 
 
 class DefaultsDocument(msgspec.Struct, frozen=True):
-    """What holds for all buckets that say nothing else."""
+    """The default properties of all buckets."""
 
     properties: BucketProperties
     becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
@@ -128,7 +128,7 @@ class BucketsDocument(msgspec.Struct, frozen=True):
 
 
 class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Properties that are to change; those that are left out stay as they are. `null`: follow the defaults again."""
+    """The properties to change. Omitted ones stay as they are, and `null` resets one to the default."""
 
     n: Replicas | msgspec.UnsetType | None = msgspec.UNSET
     r: Replicas | msgspec.UnsetType | None = msgspec.UNSET
@@ -143,7 +143,7 @@ class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class IntentDocument(msgspec.Struct, frozen=True):
-    """What an operator's action would do. `commit` it with its id."""
+    """The plan of an action. Send its id as `commit` to start it."""
 
     id: str
     kind: str
@@ -152,7 +152,7 @@ class IntentDocument(msgspec.Struct, frozen=True):
 
 
 class HealthDocument(msgspec.Struct, frozen=True):
-    """It is well."""
+    """The check passed."""
 
     status: Literal["ok"]
 
@@ -183,7 +183,7 @@ class _Removal(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Let a member go, or all members in a region."""
+    """Remove a member, or all members in a region."""
 
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
     region: Label | msgspec.UnsetType = msgspec.UNSET
@@ -191,21 +191,21 @@ class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class ReplaceRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Put a candidate in the place of a member."""
+    """Replace a member with a candidate."""
 
     node: NodeName
     by: NodeName
 
 
 class WeightRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Give a member another share of the data."""
+    """Change a member's share of the data."""
 
     node: NodeName
     weight: Weight
 
 
 class RelocateRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Tell the cluster the host or the zone that a member is in now."""
+    """Change a member's host or zone."""
 
     node: NodeName
     host: Label = ""
@@ -220,11 +220,11 @@ class RepairRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class AbortRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Take back the change of membership that is under way."""
+    """Abort the change in progress."""
 
 
 class ForceRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Go on without members that are lost for good, without asking anybody."""
+    """Remove permanently lost members without a majority."""
 
     lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]
     even_if_running: bool = False

@@ -22,19 +22,19 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 
-_DESCRIPTION = """An always-writable key-value store. A write replaces the value that is there, or with a
-context only what that context has seen.
+_DESCRIPTION = """A distributed key-value store. A write replaces the key's value, or with a context, only
+the values that the context covers.
 Every error is `application/problem+json`; 503 means that nothing was done and never will be, 504 that it may have been.
 A bucket and a key are bytes, percent-encoded in paths."""
 
 _HEADERS: dict[str, tuple[str, Document]] = {
-    "Quorate-Context": ("What this answer has seen: hand it back with a write that replaces that.", {"type": "string"}),
-    "ETag": ("Changes whenever what is answered does.", {"type": "string"}),
+    "Quorate-Context": ("The versions in this response. Send it with a write to replace them.", {"type": "string"}),
+    "ETag": ("Changes whenever the response does.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
     "Retry-After": ("Seconds.", {"type": "integer", "minimum": 1}),
     "Vary": ("The answer depends on these headers.", {"type": "string"}),
-    "Location": ("Where it is.", {"type": "string"}),
-    "Allow": ("The methods that there are.", {"type": "string"}),
+    "Location": ("The target of the redirect.", {"type": "string"}),
+    "Allow": ("The allowed methods.", {"type": "string"}),
 }
 _REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 

@@ -201,7 +201,7 @@ NODE = Parameter(
     "node", "path", "The name of a node.", {"type": "string", "minLength": 1, "maxLength": 64}, _node, "n2",
 )  # fmt: skip
 ACTION = Parameter(
-    "action", "path", "What is done to it.", {"type": "string", "enum": list(ACTIONS)}, _action, "pause",
+    "action", "path", "The action.", {"type": "string", "enum": list(ACTIONS)}, _action, "pause",
 )  # fmt: skip
 FILE = Parameter(
     "file", "path", "The name of a file of the dashboard.",
@@ -209,7 +209,7 @@ FILE = Parameter(
 )  # fmt: skip
 R = _number("r", "How many replicas must answer; the default is the bucket's.", 1, REPLICAS_MAX)
 W = _number("w", "How many replicas must acknowledge; the default is the bucket's.", 1, REPLICAS_MAX)
-TIMEOUT_MS = _number("timeout_ms", "How long it may take at most, in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)
+TIMEOUT_MS = _number("timeout_ms", "Time limit in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)
 TTL = _number(
     "ttl", "Seconds until the value expires; 0: never. The default is the bucket's.", 0, TTL_S_MAX,
     lambda text: _ttl_s(text) * 1000,
@@ -227,43 +227,43 @@ PREFIX = Parameter(
     "prefix", "query", "Only keys that begin with these bytes.", {"type": "string"}, partial(prefix, name="prefix")
 )
 TAGGED = Parameter(
-    "prefix", "query", "What the keys begin with, up to their `{tag}` at least.", {"type": "string"},
+    "prefix", "query", "The keys' prefix, including their `{tag}`.", {"type": "string"},
     partial(prefix, name="prefix"), "{alice}",
 )  # fmt: skip
 FROM = Parameter(
-    "from", "query", "Only keys in which this, or something after it, follows the prefix.", {"type": "string"},
+    "from", "query", "Lower bound, inclusive, for the part of the key after the prefix.", {"type": "string"},
     partial(prefix, name="from"), "2026-12-01",
 )  # fmt: skip
 TO = Parameter(
-    "to", "query", "Only keys in which something before this follows the prefix.", {"type": "string"},
+    "to", "query", "Upper bound, exclusive, for the part of the key after the prefix.", {"type": "string"},
     partial(prefix, name="to"), "2027",
 )  # fmt: skip
 REVERSE = _flag("reverse", "`true`: the last key first.")
-WITH_VALUES = _flag("values", "`true`: with what the keys hold.")
+WITH_VALUES = _flag("values", "`true`: include the values.")
 LIMIT = _number("limit", "How many keys a page has at most; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
 CURSOR = Parameter(
     "cursor",
     "query",
-    "Where the page begins: what the page before gave as `cursor`.",
+    "The `cursor` of the previous page.",
     {"type": "string"},
     partial(cursor, name="cursor"),
 )
 CONTEXT = Parameter(
     "Quorate-Context", "header",
-    "What the writer has seen, and replaces: the header `Quorate-Context` of an earlier answer for this key. "
-    "Without it the write replaces everything that is there. Empty: it replaces nothing, and adds a sibling.",
+    "The versions to replace: the `Quorate-Context` of an earlier response for this key. "
+    "Without it, the write replaces all values. If it is empty, the write adds a sibling.",
     {"type": "string", "maxLength": CONTEXT_TOKEN_BYTES_MAX}, decode_context,
 )  # fmt: skip
 OPERATION = Parameter(
     "Quorate-Operation", "header",
-    "An id that the writer makes up for one write: writes with one id count as one that was retried.",
+    "A unique id for this write. Requests with the same id count as one write.",
     {"type": "string", "minLength": 1, "maxLength": OPERATION_ID_BYTES_MAX},
     partial(operation_id, name="Quorate-Operation"),
 )  # fmt: skip
 IF_MATCH = Parameter(
     "If-Match", "header",
-    "Write only if the key still has the value with this `ETag`, or with `*`: any value. Only in buckets without "
-    "conflicts, as `If-None-Match`.",
+    "Write only if the key still has the value with this `ETag`, or with `*`: any value. Needs a "
+    "`conflicts=none` bucket, as `If-None-Match` does.",
     {"type": "string", "maxLength": CONTEXT_TOKEN_BYTES_MAX + 2}, _unchanged,
 )  # fmt: skip
 IF_ABSENT_ONLY = Parameter(

@@ -64,26 +64,24 @@ def _problem(status: int, description: str, *headers: str) -> Answer:
 COMMON = (
     _problem(400, "The request is malformed; `detail` says how."),
     _problem(401, "A password is configured, and the request has none, or a wrong one."),
-    _problem(403, "The user has no right to this."),
+    _problem(403, "The user lacks the required right."),
     _problem(421, "The node is not known by the name in Host."),
     _problem(429, "Too many wrong passwords came from this address.", "Retry-After"),
     _problem(431, "Request line and header fields are too large."),
 )
 """Answers that every call may give."""
-COMMON_OF_CHANGES = (
-    _problem(403, "The user has no right to this, or the page that asks was served by somebody else (Origin)."),
-)
+COMMON_OF_CHANGES = (_problem(403, "The user lacks the required right, or the request comes from another origin."),)
 
 _UNAVAILABLE = _problem(503, "Not done: the quorum cannot be met, or the node sheds load.", "Retry-After")
-_UNKNOWN = _problem(504, "It may have been done, or not: `outcome` is `unknown`.")
+_UNKNOWN = _problem(504, "The request may have been done: `outcome` is `unknown`.")
 _TOO_LARGE = _problem(413, "The body is too large.")
-_NO_DOCUMENT = _problem(415, "The body is compressed, or is no JSON document where one is expected.")
+_NO_DOCUMENT = _problem(415, "The body is compressed, or is not the expected JSON document.")
 _ENCODED = _problem(415, "The body has a Content-Encoding.")
-_REFUSED = _problem(409, "The cluster, as it is, cannot do this; `detail` says why.")
+_REFUSED = _problem(409, "The cluster's state does not allow this; `detail` says why.")
 _VALUE = (
     Answer(200, "The value.", media=("*/*",), headers=_VALUE_HEADERS),
     Answer(
-        300, "Several concurrent values, as JSON or, if Accept prefers it, one after the other.", SiblingsDocument,
+        300, "Several concurrent values, as JSON or, if Accept prefers it, as multipart.", SiblingsDocument,
         ("multipart/mixed",), (*_VALUE_HEADERS, "Vary"),
     ),
 )  # fmt: skip
@@ -99,22 +97,22 @@ _WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, p.OPERATION,
 
 VALUES = (
     Route(
-        "GET", _KEY_PATH, "getValue", "What a key holds.", values.get_value, _GET,
+        "GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, _GET,
         (p.BUCKET, p.KEY, p.R, p.TIMEOUT_MS, p.IF_NONE_MATCH), group="values",
     ),
     Route(
-        "PUT", _KEY_PATH, "putValue", "Put a value, in place of what is there.", values.put_value,
+        "PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value,
         (*_VALUE, *_WRITE, _ABSENT), (p.BUCKET, p.KEY, p.TTL, *_WRITE_OPTIONS),
         Body("The value. Its Content-Type is kept with it."), "values",
     ),
     Route(
-        "DELETE", _KEY_PATH, "deleteValue", "Delete what is there.", values.delete_value, _WRITE,
+        "DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, _WRITE,
         (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, p.OPERATION, p.IF_MATCH, p.IF_ABSENT_ONLY),
         group="values",
     ),
 )  # fmt: skip
 
-_CELL = Answer(200, "What the cell holds.", media=("*/*",))
+_CELL = Answer(200, "The cell's value.", media=("*/*",))
 _SUM = Answer(200, "The sum.", media=("text/plain",))
 _CHANGED = (_TOO_LARGE, _ENCODED, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN)
 _CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
@@ -154,17 +152,17 @@ def _look(path: str, name: str, summary: str, handler: Handler, document: object
 
 BUCKETS = (
     _look("/v1/buckets", "listBuckets", "Buckets whose properties were set.", buckets.list_buckets, BucketsDocument),
-    _look("/v1/buckets/{bucket}", "getBucket", "What a bucket declares.", buckets.get_bucket, BucketDocument, p.BUCKET),
+    _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, BucketDocument, p.BUCKET),
     Route(
-        "PUT", "/v1/buckets/{bucket}", "putBucket", "Change what a bucket declares.", buckets.put_bucket,
-        (Answer(200, "As it is now.", BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
+        "PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
+        (Answer(200, "The new state.", BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
         Body("The properties that change.", BucketChanges), "buckets",
     ),
-    _look("/v1/defaults", "getDefaults", "What buckets have that say nothing else.", buckets.get_defaults,
+    _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
           DefaultsDocument),
     Route(
         "PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
-        (Answer(200, "As it is now.", DefaultsDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (),
+        (Answer(200, "The new state.", DefaultsDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (),
         Body("The properties that change.", BucketChanges), "buckets",
     ),
     _look(
@@ -179,14 +177,14 @@ BUCKETS = (
 
 CLUSTER = (
     _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, ClusterDocument),
-    _look("/v1/cluster/ring", "getRing", "Who owns which partition.", cluster.get_ring, RingDocument),
-    _look("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, by what this node has measured.",
+    _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, RingDocument),
+    _look("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
           cluster.get_staleness, StalenessDocument, p.OF_BUCKET),
-    _look("/v1/cluster/members", "getMembers", "Who belongs to the cluster.", cluster.get_members, MembersDocument),
-    _look("/v1/cluster/transfers", "getTransfers", "The change that is under way.", cluster.get_transfers,
+    _look("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, MembersDocument),
+    _look("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers,
           TransfersDocument),
-    _look("/v1/cluster/hints", "getHints", "What nodes keep for others.", cluster.get_hints, HintsDocument),
-    _look("/v1/cluster/repair", "getRepair", "How far a repair has come here.", cluster.get_repair, RepairDocument),
+    _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, HintsDocument),
+    _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, RepairDocument),
     _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
           WhereDocument, p.BUCKET, p.KEY),
 )  # fmt: skip
@@ -196,25 +194,25 @@ def _act(kind: str, summary: str, handler: Handler, request: object, plan: objec
     """An operator's action: planned first, committed with the plan's id."""
     answers = (
         Answer(200, "The plan: nothing has been done yet.", plan),
-        Answer(202, "Begun.", result),
+        Answer(202, "Started.", result),
         *(_REFUSED, _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
     )
-    body = Body("What is wanted; with `commit`, the plan's id, it is done.", request)
+    body = Body("The change. Add the plan's id as `commit` to start it.", request)
     return Route("POST", f"/v1/cluster/{kind}", kind, summary, handler, answers, body=body, group="operators")
 
 
 OPERATORS = (
     _act("join", "Join a candidate.", operator_actions.join, JoinRequest, PlanDocument, TransfersDocument),
-    _act("leave", "Let a member go.", operator_actions.leave, LeaveRequest, PlanDocument, TransfersDocument),
+    _act("leave", "Remove a member.", operator_actions.leave, LeaveRequest, PlanDocument, TransfersDocument),
     _act("replace", "Replace a member.", operator_actions.replace, ReplaceRequest, PlanDocument, TransfersDocument),
     _act("weight", "Change a member's share.", operator_actions.weight, WeightRequest, PlanDocument, TransfersDocument),
     _act("relocate", "Change a member's host or zone.", operator_actions.relocate, RelocateRequest, PlanDocument,
          TransfersDocument),
     _act("repair", "Compare all replicas of this node now.", operator_actions.repair, RepairRequest, IntentDocument,
          RepairDocument),
-    _act("abort", "Take the change under way back.", operator_actions.abort, AbortRequest, IntentDocument,
+    _act("abort", "Abort the change in progress.", operator_actions.abort, AbortRequest, IntentDocument,
          TransfersDocument),
-    _act("force", "Go on without a lost majority.", operator_actions.force, ForceRequest, IntentDocument,
+    _act("force", "Continue without a lost majority.", operator_actions.force, ForceRequest, IntentDocument,
          TransfersDocument),
 )  # fmt: skip
 
@@ -222,12 +220,12 @@ _HEALTH_ANSWER = Answer(200, "Yes.", HealthDocument)
 HEALTH = (
     Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, (_HEALTH_ANSWER,), group="health",
           open=True),
-    Route("GET", "/readyz", "readyz", "Are requests served here?", health.readyz, (_HEALTH_ANSWER, _UNAVAILABLE),
+    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, (_HEALTH_ANSWER, _UNAVAILABLE),
           group="health", open=True),
 )  # fmt: skip
 
 METRICS = (
-    Route("GET", "/metrics", "metrics", "What this node measures, for Prometheus.", metrics.get_metrics,
+    Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", metrics.get_metrics,
           (Answer(200, "All series, in the text format.", media=("text/plain",)),), group="health"),
 )  # fmt: skip
 
@@ -245,10 +243,10 @@ DASHBOARD = (
 )  # fmt: skip
 
 LOCAL = (
-    Route("GET", "/v1/local", "getLocal", "The nodes that can be controlled here; none but under `quorate up`.",
+    Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.",
           local.get_local, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
     Route(
-        "POST", "/v1/local/{node}/{action}", "actLocally", "Do something to a node of this machine.", local.act,
+        "POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.", local.act,
         (Answer(200, "Done.", LocalNodes), _problem(404, "No such node can be controlled here."), _REFUSED, _TOO_LARGE,
          _NO_DOCUMENT, _UNAVAILABLE),
         (p.NODE, p.ACTION), Body("An empty document.", local.EmptyRequest), "local",

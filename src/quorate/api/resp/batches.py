@@ -1,4 +1,4 @@
-"""EXEC in buckets without conflicts: the commands of a transaction on one key run as one (`isolation`).
+"""EXEC in `conflicts=none` buckets: the commands of a transaction on one key run as one (`isolation`).
 
 A batch falls into parts: commands that name a key in common, directly or through others, are in one. Each part with
 several commands runs isolated, beside the other parts. If the client watches keys, all commands on such buckets are one
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 _EXEC: Final = b"EXEC"
 _MIXED: Final = (
     "nothing was done: after WATCH, a transaction cannot have commands on all keys, such as SCAN, and it cannot use "
-    "one of its keys in a KV command, in ZMPOP, or together with a key of a bucket with conflicts. Send them after EXEC"
+    "one of its keys in a KV command, in ZMPOP, or together with a key of an always-writable bucket. Send them "
+    "after EXEC"
 )
 
 

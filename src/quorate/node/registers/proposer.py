@@ -252,10 +252,10 @@ class RegisterOperation:
         """What a replica holds. Raises `PeerError`."""
         if message.body:
             if digest_of(self._key, message.body) != message.digest:
-                raise PeerError("a register's digest does not match its bytes")
+                raise PeerError("a peer's record of a conflicts=none key does not match its digest")
             return register_of_peer(message.body)
         if message.digest not in (self._held.digest, ABSENT_DIGEST):
-            raise PeerError("a peer told of a register and did not send it")
+            raise PeerError("a peer reported a record of a conflicts=none key but did not send it")
         return self._held.register if message.digest == self._held.digest else None
 
     def _agreed(self, member: int) -> None:

@@ -175,7 +175,7 @@ class RegisterVotes:
         elif version > self._forgotten:
             self._filling.begin(self._damaged)
             self._note(None)
-            log.info("voting again on keys of buckets without conflicts, as soon as their copies are filled")
+            log.info("voting again on keys of conflicts=none buckets, as soon as their copies are filled")
         else:
             self._renew(version)
 

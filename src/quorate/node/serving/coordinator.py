@@ -44,7 +44,7 @@ from quorate.node.view import BucketView, ClusterView, Placement
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
 JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"
-WITH_CONFLICTS: Final = "the bucket has conflicts again since a moment ago; repeat the request"
+WITH_CONFLICTS: Final = "the bucket has just become always writable; repeat the request"
 LEFT: Final = "this node has left the cluster, and no replica can be reached from it; ask another node"
 
 

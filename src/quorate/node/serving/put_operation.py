@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 PutReply = Callable[[PutResult | Failure], None]
 
 WITHOUT_CONFLICTS: Final = (
-    "the bucket has just become one without conflicts; read the key, and repeat the write if it is missing"
+    "the bucket has just changed to conflicts=none; read the key, and repeat the write if it is missing"
 )
 
 _OK: Final = int(Status.OK)
