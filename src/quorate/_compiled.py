@@ -11,6 +11,9 @@ for tests, debuggers, and the simulator's planted bugs, which replace functions 
 
 The digest costs each start three milliseconds. Rejected: comparing the times of files, which a checkout or an
 installation changes; extensions beside the sources, which cannot be replaced in one step.
+
+Also rejected: Cython or Rust for the hot path (a second program to prove); compiling the whole package (a long build,
+and no gain outside the hot path); PyPy (the engine, the event loop and the codec are CPython extensions).
 """
 
 from __future__ import annotations
@@ -39,7 +42,6 @@ CONSTANTS: Final = (
     "quorate/core/changes.py",
     "quorate/core/membership/silence.py",
     "quorate/core/messages.py",
-    "quorate/core/quorum/second_round.py",
     "quorate/core/ranges.py",
     "quorate/core/record_types.py",
     "quorate/core/ring/regions.py",

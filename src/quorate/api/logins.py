@@ -14,6 +14,10 @@ Addresses take turns at the hashing, and those with the fewest wrong passwords g
 keeps nobody out who comes from another one.
 
 An unknown name takes as long as a known one.
+
+Rejected: delaying only the refusal (a guesser reconnects as soon as a reply is late); locking a user after some
+failures (anyone could lock any user out); scrypt for random passwords too (after a restart, logins on a busy machine
+would take longer than clients wait).
 """
 
 from __future__ import annotations

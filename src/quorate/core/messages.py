@@ -6,9 +6,9 @@ A frame is one list of messages: everything sent to a peer within one turn of th
 reply repeats, the time that remains (`remaining_ms`), and the sender's ring version: a replica carries out a request
 only while it goes by the same ring (`core.ring.advance`).
 
-Tags 30 to 41 are the ring's own (`core.membership.ring_consensus`, `gossip`), and 56 is in `quorum.second_round`; 10,
-11, 27 to 29, 54 and 55 must not be reused. A new message gets a new tag, and new fields only at its end, with
-defaults: wire versions N and N−1 understand each other.
+Tags 30 to 41 are the ring's own (`core.membership.ring_consensus`, `gossip`). 10, 11, 27 to 29, 54 and 55 must not be
+reused. A new message gets a new tag, and new fields only at its end, with defaults: wire versions N and N−1 understand
+each other.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from quorate.core.limits import (
 )
 from quorate.core.membership.gossip import GossipMessage
 from quorate.core.membership.ring_consensus import RingMessage, RingValue
-from quorate.core.quorum.second_round import Contested
 from quorate.core.ranges import (
     Body,
     Bound,
@@ -52,7 +51,7 @@ from quorate.core.ranges import (
     Text,
     WaitMs,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot
+from quorate.core.record_types import NO_BALLOT, Ballot, Context
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 
 
@@ -71,9 +70,12 @@ class Status(IntEnum):
     """The record there is does not match its checksum. Not an answer: "absent" would be a false one."""
     NOT_READY = 7
     """This replica is being filled anew (a read), or its tree is being rebuilt (an exchange): ask another, or later."""
+    CONTESTED = 8
+    """The write is stored, but the replica holds something that it should have replaced (`quorum.second_round`)."""
+    UNCERTAIN = 9
+    """The write is stored, but the replica is being filled, and may lack what the write should replace."""
     WANTS_WHOLE = 10
-    """The replica holds another record than the edits in a `PartialWrite` are for: it needs a `Write`. (8 and 9 are in
-    `quorum.second_round`.)"""
+    """The replica does not hold the record that a `PartialWrite` edits, and needs a `Write`."""
     OUTBID = 11
     """The replica has promised a greater ballot for this register."""
 
@@ -92,6 +94,13 @@ Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_E
 
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
+FLAG_REPLACES_ALL: Final = 8
+"""Of a `Write`: its sibling replaces everything, so a replica that holds anything else reports it."""
+FLAG_CHANGES_CELLS: Final = 16
+"""Of a `Write`: a replica that knows more than the record returns the record that it held."""
+FLAG_KEEPS_CELLS: Final = 32
+"""With `FLAG_REPLACES_ALL`: cells that the writer has not seen stay. Set by a put with a context in a last-write-wins
+bucket."""
 FLAG_REGISTER: Final = 64
 """Of a `Write`: the bucket has `conflicts=none`, so the record with the greater ballot wins."""
 
@@ -160,6 +169,15 @@ class FarWrite(_Request, frozen=True, tag=61):
 
 class WriteReply(_Reply, frozen=True, tag=2):
     """It is done, or why it is not."""
+
+
+class Contested(_Reply, frozen=True, tag=56):
+    """Sent instead of a `WriteReply`: the write is stored, but is not the only version, or has lost by its time."""
+
+    others: Context
+    """The sender's clock, the latest time of the competing versions, and the operations that ended with them."""
+    held: Body = b""
+    """The record that the sender held before, if the write changes cells."""
 
 
 class Read(_Request, frozen=True, tag=3):

@@ -19,8 +19,7 @@ from quorate.core.errors import CallerError, PeerError, StorageError
 from quorate.core.keyspace import check_bucket_name, check_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.messages import PartialWrite
-from quorate.core.quorum.second_round import Contested
+from quorate.core.messages import Contested, PartialWrite
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
 from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest

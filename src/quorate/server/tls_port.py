@@ -10,6 +10,10 @@ is closed: a client that means it takes milliseconds.
 Rejected: `create_server(ssl=…)`. It keeps one context for all of its life, so the CA for clients could not change, and
 it leaves clients without TLS in the dark. Ports without TLS are served by `create_server`, as nothing is to be found
 out there.
+
+Also rejected: a second port for TLS (cluster clients learn one address for each node from the ring); a command that
+starts TLS (no Redis client has one, and an attacker can strip it); plain text from loopback (proxies make remote
+clients look local).
 """
 
 from __future__ import annotations

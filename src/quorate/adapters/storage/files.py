@@ -1,6 +1,6 @@
 """Small files that must never be half there.
 
-A reader finds the old file or the new one, whole, whatever happens in between (hard case 26): the new bytes go to a
+A reader finds the old file or the new one, whole, whatever happens in between: the new bytes go to a
 temporary file, are synced, take the name by `rename`, and the directory is synced.
 """
 

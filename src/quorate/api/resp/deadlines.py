@@ -22,7 +22,7 @@ def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> 
     """What is left of the time limit (0: none) of a command that has waited for others for `waited_ms`.
 
     If the command says when it was sent, all the time since then counts: a client that has given up a write and retried
-    it elsewhere may have written the key again since (hard case 38).
+    it elsewhere may have written the key again since.
     """
     limit_ms, sent_ms, _ = limit
     if sent_ms != NOT_SAID:

@@ -2,7 +2,7 @@
 
 A command is an array of bulk strings (`*2\\r\\n$3\\r\\nGET\\r\\n$1\\r\\nk\\r\\n`) or, for people at a terminal, a line
 of words. Nothing a client *declares* makes this parser take memory: it checks each declared size against its bounds
-and then holds only bytes that have arrived (hard case 35).
+and then holds only bytes that have arrived.
 
 Invariants:
 - The commands that come out do not depend on how the bytes were cut into pieces.
@@ -14,6 +14,9 @@ Invariants:
 
 Rejected: a reply reader such as hiredis's. It is made for what a trusted server sends: it allocates an array of the
 declared length before any element arrives.
+
+Also rejected: hiredis behind a check of the sizes (finding the sizes is the parsing), and a native parser of our own
+(its memory safety would need proof, for a small share of a request's cost).
 """
 
 from __future__ import annotations

@@ -3,9 +3,12 @@
 A client that sends thousands of commands in one piece waits for all their replies anyway. So a request that a node
 refuses to protect itself is made again after the time that the node names, and meanwhile its connection has fewer
 requests in flight: what else the client has sent stays in the socket. A command that comes alone is refused at once, as
-everywhere, for there may be thousands of clients with one each (hard case 32).
+everywhere, for there may be thousands of clients with one each.
 
-A request with a time limit of its own is not made again: its client may have turned to another node (hard case 38).
+A request with a time limit of its own is not made again: its client may have turned to another node.
+
+Rejected: so few requests in flight that no node refuses them (pipelines become slower); a higher minimum for the node's
+limit (slow nodes would time out); a queue in the node (under constant overload it only adds latency).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 remembers which stands for which.
 
 Bounded: the least recently used position is forgotten, and its SCAN has to begin again. A scan takes two places however
-many pages it has, and there may be thousands without a key (hard case 66): a client that comes with a cursor has no use
+many pages it has, and there may be thousands without a key: a client that comes with a cursor has no use
 for the one before. Cursors are good on the node that gave them, as in Redis Cluster.
 
 A position has a name in it, so it is only good for the user who got it, and for what that user scans; and its number is

@@ -42,40 +42,12 @@ costs nothing. Rejected: reading before each put without a context (a round trip
 
 from __future__ import annotations
 
-from typing import Final
-
-import msgspec
-
 from quorate.core.causality.cells import before_each
 from quorate.core.causality.dotted_version_vectors import context_of, has_ended, latest_of
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import latest_time
-from quorate.core.ranges import Body, Count, Small
+from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.core.record import Context, Record, Sibling, VersionVector
-
-FLAG_REPLACES_ALL: Final = 8
-"""Of a `messages.Write`: its one sibling is to replace everything, so whoever holds something beside it says so."""
-FLAG_CHANGES_CELLS: Final = 16
-"""Of a `messages.Write`: whoever knows more than the record tells sends what it has held."""
-FLAG_KEEPS_CELLS: Final = 32
-"""With `FLAG_REPLACES_ALL`: all but the cells that the writer has not seen. A put with a context does so in a
-last-write-wins bucket."""
-CONTESTED: Final = 8
-"""A status of its own, beside those of `messages.Status`."""
-UNCERTAIN: Final = 9
-"""Another: the write is stored, and what it was to replace may be missing at the sender, who is being filled."""
-
-
-class Contested(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=56):
-    """A `WriteReply` that says more: the write is stored, and is not alone or has lost."""
-
-    id: Count
-    status: Small
-    others: Context
-    """What the sender knows of the key, the latest time of what stands there against the write, and which operations
-    end with that."""
-    held: Body = b""
-    """The record that the sender held before, if the write changes cells."""
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVector) -> Context | None:

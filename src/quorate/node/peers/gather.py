@@ -9,6 +9,7 @@ from quorate.core.messages import (
     Collect,
     CollectAsk,
     CollectReply,
+    Contested,
     FarWrite,
     ForwardGet,
     ForwardPut,
@@ -41,7 +42,6 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
-from quorate.core.quorum.second_round import Contested
 from quorate.node.peers.peers import Peers
 
 Answers = dict[int, Any]

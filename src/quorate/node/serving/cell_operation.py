@@ -28,8 +28,7 @@ from quorate.core.changes import EXCHANGE
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.keyspace import key_hash, split_storage_key
-from quorate.core.messages import NO_PREVIOUS, Edit
-from quorate.core.quorum.second_round import FLAG_CHANGES_CELLS, Contested
+from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit
 from quorate.core.record import TOMBSTONE, Record, decode_record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult
 from quorate.node.serving.get_operation import GetOperation

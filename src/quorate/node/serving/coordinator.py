@@ -16,8 +16,7 @@ from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, Change
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS, SLOTS
-from quorate.core.messages import NO_PREVIOUS, FarWrite
-from quorate.core.quorum.second_round import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
+from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
 from quorate.core.record import Context, Record, encode_record
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult

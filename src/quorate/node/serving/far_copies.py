@@ -20,8 +20,7 @@ from typing import ClassVar, Final
 
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.limits import FAR_COPIES_BYTES_MAX
-from quorate.core.messages import FarWrite, Status, Write, WriteReply
-from quorate.core.quorum.second_round import Contested
+from quorate.core.messages import Contested, FarWrite, Status, Write, WriteReply
 from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports

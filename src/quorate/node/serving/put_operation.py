@@ -19,16 +19,20 @@ from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, StorageError
 from quorate.core.keyspace import split_storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN
-from quorate.core.messages import NO_PREVIOUS, Edit, HintedWrite, PartialWrite, Status, Write, WriteReply
-from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
-from quorate.core.quorum.second_round import (
-    CONTESTED,
+from quorate.core.messages import (
     FLAG_CHANGES_CELLS,
     FLAG_KEEPS_CELLS,
     FLAG_REPLACES_ALL,
-    UNCERTAIN,
+    NO_PREVIOUS,
     Contested,
+    Edit,
+    HintedWrite,
+    PartialWrite,
+    Status,
+    Write,
+    WriteReply,
 )
+from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.core.store import Failure, PutResult
 from quorate.node.serving.put_plan import PutPlan, next_fallback, plan_again
 from quorate.node.serving.request_outcomes import RequestOutcomes
@@ -44,6 +48,8 @@ WITHOUT_CONFLICTS: Final = (
 )
 
 _OK: Final = int(Status.OK)
+_CONTESTED: Final = int(Status.CONTESTED)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
 _STALE_RING: Final = int(Status.STALE_RING)
 _OVERLOADED: Final = int(Status.OVERLOADED)
 _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
@@ -225,10 +231,10 @@ class PutOperation(PutTally):
         if status == _OK:
             self._act_on(self._held_by(member, self._home_of(member)))
             return
-        if status in (CONTESTED, UNCERTAIN):
+        if status in (_CONTESTED, _UNCERTAIN):
             if isinstance(message, Contested):
                 self.contested.append(message)
-            self.uncertain_copies += status == UNCERTAIN
+            self.uncertain_copies += status == _UNCERTAIN
             self._act_on(self._held_by(member, self._home_of(member)))
             return
         if status == _OVERLOADED:

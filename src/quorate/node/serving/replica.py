@@ -20,10 +20,13 @@ from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageErr
 from quorate.core.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.core.messages import (
+    FLAG_CHANGES_CELLS,
     FLAG_FSYNC,
     FLAG_LAST_WRITE_WINS,
     FLAG_REGISTER,
+    FLAG_REPLACES_ALL,
     UNKNOWN_DIGEST,
+    Contested,
     HintedRead,
     HintedWrite,
     PartialWrite,
@@ -37,15 +40,7 @@ from quorate.core.messages import (
     WriteReply,
 )
 from quorate.core.ports import Space
-from quorate.core.quorum.second_round import (
-    CONTESTED,
-    FLAG_CHANGES_CELLS,
-    FLAG_REPLACES_ALL,
-    UNCERTAIN,
-    Contested,
-    Told,
-    told,
-)
+from quorate.core.quorum.second_round import Told, told
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
@@ -56,6 +51,8 @@ from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
 _OK: Final = int(Status.OK)
+_CONTESTED: Final = int(Status.CONTESTED)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
 _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
@@ -166,7 +163,7 @@ class Replica:
         if number:
             self._send(member, WriteReply(number, _OK if durable else _FENCED))
 
-    def _contested(self, outcome: tuple[tuple[int, int], Told], durable: bool, status: int = CONTESTED) -> None:
+    def _contested(self, outcome: tuple[tuple[int, int], Told], durable: bool, status: int = _CONTESTED) -> None:
         (member, number), (others, held) = outcome
         reply = Contested(number, status, others, held) if durable else WriteReply(number, _FENCED)
         self._send(member, reply)
@@ -174,10 +171,10 @@ class Replica:
     def _stored_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
         """The write is stored. What it was to replace may be missing here, so that others have to tell."""
         member, number = origin
-        self._send(member, WriteReply(number, UNCERTAIN if durable else _FENCED))
+        self._send(member, WriteReply(number, _UNCERTAIN if durable else _FENCED))
 
     def _contested_uncertain(self, outcome: tuple[tuple[int, int], Told], durable: bool) -> None:
-        self._contested(outcome, durable, UNCERTAIN)
+        self._contested(outcome, durable, _UNCERTAIN)
 
     def on_hinted_write(self, member: int, message: HintedWrite, age_ms: float) -> None:
         """Keep a record for a home that the coordinator cannot reach (SOSP 2007, §4.6)."""

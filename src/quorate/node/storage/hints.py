@@ -16,8 +16,8 @@ from quorate.core.errors import DamagedRecord, Overloaded
 from quorate.core.hints import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import prefix_end
 from quorate.core.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
+from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
 from quorate.core.ports import Clock, Engine, Space
-from quorate.core.quorum.second_round import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
 from quorate.core.record import Actor, Record, encode_record, record_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 

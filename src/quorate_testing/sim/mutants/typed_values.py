@@ -8,7 +8,7 @@ from typing import Any
 from quorate.core.causality import cell_writes, dotted_version_vectors
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.quorum import second_round
+from quorate.core.messages import FLAG_CHANGES_CELLS
 from quorate.core.record import Cell, Cells, Record
 from quorate.node.serving import replica
 from quorate.node.serving.forward import ForwardOperation
@@ -61,7 +61,7 @@ def a_second_round_forgets_what_the_first_has_replaced(patches: Patches) -> None
 @mutant("Replicas do not report members and increments that the coordinator has missed.", ("cells",), TYPED, FEW)
 def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     def told(flags: int, *rest: Any) -> Any:
-        return None if flags & second_round.FLAG_CHANGES_CELLS else genuine(flags, *rest)
+        return None if flags & FLAG_CHANGES_CELLS else genuine(flags, *rest)
 
     genuine = patches.replace(records, "told", told)
     patches.replace(replica, "told", told)

@@ -37,7 +37,7 @@ def takes_one_step(connection: RespConnection, bucket: bytes) -> bool:
 
 
 def read_before_write(store: Store, bucket: bytes, key: bytes) -> GetRequest:
-    """What the write leaves out, since this read has not found it, stays beside it (hard case 38)."""
+    """What the write leaves out, since this read has not found it, stays beside it."""
     return GetRequest(bucket, key, store.bucket_properties(bucket).r_before_write)
 
 

@@ -8,7 +8,7 @@ In buckets without conflicts, the commands of a batch on one key run isolated, a
 Elsewhere, other clients can read and write between two commands of a batch.
 
 Clients often send a whole transaction before they read the first reply. If MULTI were refused and the rest executed,
-EXEC would report as not done what was done (hard case 42). So after a refused MULTI, the commands are queued, and never
+EXEC would report as not done what was done. So after a refused MULTI, the commands are queued, and never
 run.
 """
 
