@@ -26,7 +26,7 @@ def key_fields(key: bytes) -> dict[str, str]:
 
 def sibling_fields(row: list[Any]) -> dict[str, Any]:
     """One row of a reply to KV.GET: value, content type, and when it was written and expires in Unix milliseconds."""
-    value, content_type, time_ms, expires_ms = row
+    value, content_type, time_ms, expires_ms, *_ = row
     fields = {**value_fields(value, content_type.decode("ascii", "replace")), "last_modified": iso_time(time_ms)}
     return {**fields, "expires": iso_time(expires_ms)} if expires_ms else fields
 

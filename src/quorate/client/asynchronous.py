@@ -7,11 +7,11 @@ A client belongs to the event loop that it was made in.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Sequence
 from functools import partial
 from ssl import SSLContext
 from time import monotonic
-from typing import Any
+from typing import Any, overload
 
 from quorate.client import commands
 from quorate.client.asynchronous_calls import AsyncCalls
@@ -24,7 +24,7 @@ from quorate.client.pauses import UPDATE_ATTEMPTS_SHARE, contention_pauses
 from quorate.client.protocol import Command
 from quorate.client.tls import without_scheme
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
-from quorate.core.errors import ConditionNotMet, OutcomeUnknown
+from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.ring.ring import Ring
 
@@ -173,6 +173,8 @@ class Bucket:
         merge: Callable[[Any, Any], Any] | None = None,
         ttl: int | None = None,
         timeout_ms: float | None = None,
+        *,
+        attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
     ) -> Any:
         """Read, merge siblings, apply `change`, write with the context; gives the value written.
 
@@ -186,7 +188,26 @@ class Bucket:
 
         In other buckets this is no lock: of two updates at once both are kept, as siblings, and the next one merges
         them. In a last-write-wins bucket one of them is lost.
+
+        The client retries within `timeout_ms`, which counts as three `attempts`. If the update was certainly not done
+        by then (`Unavailable`), each further attempt reads again and has its own `timeout_ms`.
         """
+        for _ in range(commands.update_restarts(attempts)):
+            try:
+                return await self._update(key, change, merge, ttl, timeout_ms)
+            except Unavailable as error:
+                if isinstance(error, Overloaded):
+                    await asyncio.sleep(error.retry_after_ms / 1000)
+        return await self._update(key, change, merge, ttl, timeout_ms)
+
+    async def _update(
+        self,
+        key: Key,
+        change: Callable[[Any], Any],
+        merge: Callable[[Any, Any], Any] | None,
+        ttl: int | None,
+        timeout_ms: float | None,
+    ) -> Any:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
         began = monotonic()
         pauses = contention_pauses(began * 1000 + total_ms * UPDATE_ATTEMPTS_SHARE)
@@ -278,8 +299,18 @@ class Bucket:
         """The fields and values under a key: what Redis calls a hash."""
         return Map(self._calls, self._name, key, codec or self._codec)
 
-    def set(self, key: Key) -> Set:
-        """The members under a key."""
+    @overload
+    def set(self, key: Key) -> Set: ...
+
+    @overload
+    def set(self, key: None = None, **changes: Any) -> Coroutine[Any, Any, dict[str, Any]]: ...
+
+    def set(self, key: Key | None = None, **changes: Any) -> Set | Coroutine[Any, Any, dict[str, Any]]:
+        """The members under a key. Without a key, `set(ttl=60)` is the earlier name of `configure(ttl=60)`."""
+        if key is None:
+            return self.configure(**changes)
+        if changes:
+            raise CallerError("set takes a key or properties of the bucket, not both; change properties with configure")
         return Set(self._calls, self._name, key)
 
     def sorted_set(self, key: Key) -> SortedSet:

@@ -40,6 +40,8 @@ Key = str | bytes
 Context = str | bytes
 
 CLUSTER_TIMEOUT_MIN_MS: Final = 5_000
+UPDATE_ATTEMPTS_DEFAULT: Final = 3
+UPDATE_ATTEMPTS_MAX: Final = 100
 NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
 """It would carry its password along, and open connections wherever it is unpickled."""
 
@@ -214,7 +216,7 @@ def page_size(limit: int | None) -> int:
 def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
     """(keys, next cursor) of a reply to KV.KEYS; an empty cursor: this was the last page."""
     try:
-        cursor, keys = reply
+        cursor, keys, *_ = reply
         return [key_text(key) for key in keys], "" if cursor is None else cursor.decode("ascii")
     except (TypeError, ValueError, AttributeError):
         raise PeerError("the node's reply to KV.KEYS has not the shape [cursor, [key …]]") from None
@@ -223,8 +225,8 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
 def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
     """(keys with what they hold, next cursor) of a reply to KV.RANGE."""
     try:
-        cursor, entries = reply
-        found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got in entries]
+        cursor, entries, *_ = reply
+        found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got, *_ in entries]
         return found, cursor.decode("ascii")
     except (TypeError, ValueError, AttributeError):
         raise PeerError("the node's reply to KV.RANGE has not the shape [cursor, [[name, value] …]]") from None
@@ -333,6 +335,16 @@ os.register_at_fork(after_in_child=renew_operation_ids)
 def left_ms(total_ms: float, spent_s: float) -> float:
     """The time limit of the second part of a call whose first part took `spent_s`."""
     return max(ATTEMPT_TIMEOUT_MIN_MS, total_ms - spent_s * 1000)
+
+
+def update_restarts(attempts: object) -> int:
+    """How often an update that was not done starts again with a new time limit. Raises `CallerError`.
+
+    The retries within the first time limit count as the default number of attempts.
+    """
+    if isinstance(attempts, int) and 1 <= attempts <= UPDATE_ATTEMPTS_MAX:
+        return max(0, attempts - UPDATE_ATTEMPTS_DEFAULT)
+    raise CallerError(f"attempts must be from 1 to {UPDATE_ATTEMPTS_MAX}; got {attempts!r}")
 
 
 def changed(value: Any) -> Any:

@@ -165,8 +165,8 @@ class Got:
     def siblings(self) -> list[Sibling]:
         """All values, in an order that is the same for every reader."""
         return [
-            Sibling(data, kind.decode("utf-8", "replace"), time_ms, expires_ms, self._codec)
-            for data, kind, time_ms, expires_ms in self._rows
+            Sibling(row[0], row[1].decode("utf-8", "replace"), row[2], row[3] if len(row) > 3 else 0, self._codec)
+            for row in self._rows
         ]
 
     @property
@@ -178,24 +178,27 @@ class Got:
             raise SiblingsError(
                 f"{len(self._rows)} concurrent values: look at .siblings, then put the merged value with its .context"
             )
-        data, kind, _, _ = self._rows[0]
-        return decode_value(data, kind.decode("utf-8", "replace"), self._codec)
+        row = self._rows[0]
+        return decode_value(row[0], row[1].decode("utf-8", "replace"), self._codec)
 
     def __repr__(self) -> str:
         return f"Got({self.siblings!r})"
 
 
 def got_of_reply(reply: list[Any], codec: Codec | None) -> Got:
-    """The `Got` of a reply to KV.GET; raises `PeerError` if it has another shape."""
+    """The `Got` of a reply to KV.GET; raises `PeerError` if it has another shape.
+
+    Later releases may append elements to the reply and to its rows. They are ignored.
+    """
     try:
-        context, rows = reply
-        for data, kind, time_ms, expires_ms in rows:
-            if data.__class__ is not bytes or kind.__class__ is not bytes:
+        rows = reply[1]
+        for row in rows:
+            if row[0].__class__ is not bytes or row[1].__class__ is not bytes:
                 raise TypeError
-            if time_ms.__class__ is not int or expires_ms.__class__ is not int:
+            if row[2].__class__ is not int or row[3].__class__ is not int:
                 raise TypeError
-        return Got(context.decode("ascii"), rows, codec)
-    except (TypeError, ValueError, AttributeError):
+        return Got(reply[0].decode("ascii"), rows, codec)
+    except (TypeError, ValueError, AttributeError, LookupError):
         raise PeerError(
             "the node's reply to KV.GET does not have the form [context, [[value, type, written, expires] …]]"
         ) from None

@@ -209,13 +209,15 @@ class AntiEntropy:
         if times and len(times) == partitions:
             oldest_s = round((self._ports.clock.wall_ms() - min(times)) / 1000, 1)
         counters = self._ports.counters
+        being_built = partitions - sum(self._storage.trees.ready(p, n) for n in shared for p in shared[n])
         return {
             "interval_ms": self._ports.options.anti_entropy_interval_ms,
             "running_with": self._peers.names([self._peer])[0] if self._exchange is not None else None,
             "partitions": partitions,
             "compared": len(times),
             "all_compared_within_s": oldest_s,
-            "trees_being_built": partitions - sum(self._storage.trees.ready(p, n) for n in shared for p in shared[n]),
+            "trees_being_built": being_built,
+            "unready_trees": being_built,  # Its name in the first release.
             "received": counters.get("records_received_in_repair", 0),
             "sent": counters.get("records_sent_in_repair", 0),
             "given_up": counters.get("exchanges_given_up", 0),

@@ -157,6 +157,7 @@ class Repair:
             compared=figures.compared,
             differed=peer["differed"] + figures.differed,
             unhashed=figures.unhashed,
+            unready=figures.unhashed,  # Its name in the first release.
             failed=figures.failed,
             received=received + figures.received,
             sent=sent + figures.sent,
