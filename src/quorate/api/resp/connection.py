@@ -24,7 +24,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, cast
 
 from quorate.api.logins import Login
-from quorate.api.resp import replies
+from quorate.api.resp import first_release, replies
 from quorate.api.resp.commands.command import Command
 from quorate.api.resp.commands.options import TimeLimit
 from quorate.api.resp.deadlines import LATE, Late, time_left
@@ -80,6 +80,7 @@ class RespConnection:
         """Later commands wait: credentials are being judged, or a command on all keys runs."""
         self.failed_logins = 0
         self.resp3 = False
+        self.client_release = first_release.UNKNOWN
         self.name, self.address = b"", ""
         self.pending: deque[PendingReply] = deque()
         """Of commands whose replies have not left, oldest first."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option, prefix
-from quorate.api.resp import replies
+from quorate.api.resp import first_release, replies
 from quorate.api.resp.commands.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, on_key
 from quorate.api.resp.commands.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.buckets import DEFAULTS
@@ -72,6 +72,8 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     say which of them keep most buckets.
     """
     known = integer(arguments[1], "the version", 0, _RING_VERSION_MAX) if len(arguments) == 2 else -1
+    if len(arguments) == 1:
+        connection.client_release = first_release.after_handshake(connection.client_release)
     ring = connection.store.ring()
     if ring.version <= known:
         connection.reply(replies.null(connection.resp3))
@@ -92,6 +94,8 @@ def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     """
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
+    known = connection.client_release
+    connection.client_release = first_release.LATER if options else first_release.after_handshake(known)
     if _UNORDERED in options:
         connection.set_unordered(True)
     connection.reply(replies.bulk(connection.store.ring().cluster_id.encode()))

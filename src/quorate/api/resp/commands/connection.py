@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from quorate.api.logins import FREE_FAILURES, Login, Outcome
-from quorate.api.resp import replies
+from quorate.api.resp import first_release, replies
 from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command
 from quorate.core.errors import CallerError
 from quorate.core.limits import CLIENT_NAME_BYTES_MAX
@@ -30,6 +30,7 @@ _TURNED_AWAY_AFTER_MS = 5.0
 
 def hello(connection: RespConnection, arguments: list[bytes]) -> None:
     """HELLO [2|3 [AUTH user password] [SETNAME name]]: nothing changes unless all of it is right."""
+    connection.client_release = first_release.LATER
     resp3 = connection.resp3
     if len(arguments) > 1:
         if arguments[1] not in (b"2", b"3"):
@@ -116,6 +117,7 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
 
 
 def client(connection: RespConnection, arguments: list[bytes]) -> None:
+    connection.client_release = first_release.LATER
     name = arguments[1].upper()
     count = len(arguments)
     match name:

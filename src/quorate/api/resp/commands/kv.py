@@ -9,9 +9,10 @@ its value beside what is there.
     KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                                    -> context
 
 KV.GET lists the oldest sibling first. `written` and `expires` are Unix milliseconds; 0: the value never expires.
+The Python client of the first release gets rows without `expires` (see `first_release`).
 `TIMEOUT ms@clock` also says when the client sent the command, by its own clock (decision 0004).
 
-In a bucket without conflicts, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional; the last one: if
+In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional; the last one: if
 nothing was written since the get or put that gave the context. If the condition is not met, the reply is what KV.GET
 replies: an array and not a context. So the writer can decide again without another read. Rejected: an error, whose line
 has no room for the value. In such a bucket, `CTX` means the same as `IF context`: there are no siblings that could keep
@@ -24,9 +25,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.arguments import Convert, condition_of_context, content_type, integer_option, operation_id
-from quorate.api.resp import replies
+from quorate.api.resp import first_release, replies
 from quorate.api.resp.commands.command import ANY_NUMBER, READ, WRITE, on_key
-from quorate.api.resp.commands.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.commands.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.api.typed_values import is_typed, siblings_of, typed_put
 from quorate.core.buckets import TTL_S_MAX
@@ -45,6 +46,15 @@ if TYPE_CHECKING:
 class PendingKvGet(PendingReply):
     def on_result(self, result: GetResult | Failure) -> None:
         self.fill(replies.failure(result) if isinstance(result, Failure) else got(result))
+
+
+class PendingFirstReleaseGet(PendingReply):
+    def on_result(self, result: GetResult | Failure) -> None:
+        if isinstance(result, Failure):
+            self.fill(replies.failure(result))
+            return
+        rows = [[sibling.value, sibling.content_type.encode(), sibling.time >> 16] for sibling in siblings_of(result)]
+        self.fill(replies.encode([encode_context(result.context).encode(), rows], False))
 
 
 class PendingKvPut(PendingReply):
@@ -84,10 +94,26 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
         request = GetRequest(bucket, key)
     else:
         options = parse_options(arguments, 2, _GET_OPTIONS)
-        request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(options.get(b"TIMEOUT", NO_LIMIT)))
+        limit = options.get(b"TIMEOUT", NO_LIMIT)
+        request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(limit))
+        if connection.client_release >= first_release.POSSIBLY_FIRST and _answered_in_first_form(
+            connection, request, limit
+        ):
+            return
     pending = PendingKvGet(connection, connection.resp3)
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
+
+
+def _answered_in_first_form(connection: RespConnection, request: GetRequest, limit: TimeLimit) -> bool:
+    """Start the get and return True if the client is that of the first release."""
+    connection.client_release = first_release.after_get(connection.client_release, limit)
+    if connection.client_release != first_release.FIRST:
+        return False
+    pending = PendingFirstReleaseGet(connection, False)
+    connection.pending.append(pending)
+    connection.store.get(request, pending.on_result)
+    return True
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -1,0 +1,34 @@
+"""Recognises the Python client of the first release, which needs rows of three elements from KV.GET.
+
+That client does not send its version. It starts each connection with a plain `KV.RING` or `KV.CLUSTER`, and gives
+each KV.GET a TIMEOUT. Later Python clients send `KV.CLUSTER UNORDERED`, and Redis libraries start with HELLO or CLIENT.
+
+`quorate get --node a,b --timeout-ms N` of the second release sends the same commands, and needs four elements. Only the
+TIMEOUT differs: people choose round numbers, and the client sends nine tenths of a time that it has computed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.resp.commands.options import NOT_SAID, TimeLimit
+
+UNKNOWN: Final = 0
+LATER: Final = 1
+"""The client has sent something that the client of the first release never sends."""
+POSSIBLY_FIRST: Final = 2
+FIRST: Final = 3
+
+
+def after_handshake(client: int) -> int:
+    """What is known of a client after a plain `KV.RING` or `KV.CLUSTER`."""
+    return POSSIBLY_FIRST if client == UNKNOWN else client
+
+
+def after_get(client: int, limit: TimeLimit) -> int:
+    """What is known of a client after a KV.GET with this TIMEOUT."""
+    limit_ms, sent_ms, _ = limit
+    if not limit_ms or sent_ms != NOT_SAID:
+        return LATER
+    chosen_by_hand = limit_ms % 50 == 0 and limit_ms % 9 != 0
+    return client if chosen_by_hand else FIRST

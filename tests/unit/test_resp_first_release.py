@@ -1,0 +1,49 @@
+"""Only the Python client of the first release gets rows of three elements from KV.GET."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.resp_session import Session
+
+
+def row_after(*lines: str) -> list[object]:
+    session = Session()
+    session.call("KV.PUT", "k", "v", "TYPE", "text/plain")
+    replies = [session.call(*line.split()) for line in lines]
+    (row,) = replies[-1][1]
+    assert row[:3] == [b"v", b"text/plain", session.clock.wall_ms()]
+    return row
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ("KV.RING", "KV.BUCKETS", "KV.GET k TIMEOUT 900"),
+        ("KV.CLUSTER", "KV.GET k TIMEOUT 112"),
+        ("KV.CLUSTER", "KV.RING 1", "KV.GET k R 2 TIMEOUT 2250"),
+        ("KV.CLUSTER", "KV.GET k TIMEOUT 112", "KV.GET k TIMEOUT 500"),
+    ],
+    ids=" | ".join,
+)
+def test_the_first_client_gets_three_elements(lines: tuple[str, ...]) -> None:
+    assert len(row_after(*lines)) == 3
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ("KV.GET k",),
+        ("KV.GET k TIMEOUT 112",),
+        ("KV.CLUSTER", "KV.GET k"),
+        ("KV.CLUSTER", "KV.GET k R 2"),
+        ("KV.CLUSTER", "KV.GET k TIMEOUT 2000"),
+        ("KV.CLUSTER", "KV.GET k TIMEOUT 112@5"),
+        ("KV.CLUSTER UNORDERED TIMEOUT 900@5", "KV.RING", "KV.GET k TIMEOUT 112"),
+        ("CLIENT SETINFO lib-name any", "KV.RING", "KV.GET k TIMEOUT 112"),
+        ("HELLO 3", "KV.CLUSTER", "KV.GET k TIMEOUT 112"),
+    ],
+    ids=" | ".join,
+)
+def test_other_clients_get_four(lines: tuple[str, ...]) -> None:
+    assert len(row_after(*lines)) == 4
