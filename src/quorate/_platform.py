@@ -236,6 +236,15 @@ def usable_cores() -> int:
     return len(affinity(0)) if affinity is not None else os.cpu_count() or 1
 
 
+def processor_name() -> str:
+    """The model of the processor, or its architecture if the model is unknown."""
+    with suppress(OSError):
+        for line in Path("/proc/cpuinfo").read_text(errors="replace").splitlines():
+            if line.startswith("model name"):
+                return line.partition(":")[2].strip()
+    return os.uname().machine
+
+
 def memory_bytes(limits: Iterable[Path] = CONTROL_GROUP_LIMITS) -> int:
     """The machine's memory, or the limit of this process's control group if that is lower."""
     found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

@@ -32,6 +32,14 @@ class FakeBucket:
         self.calls = 0
         self.gets = 0
         self.fail_every = fail_every
+        self.conflicts = "siblings"
+
+    async def properties(self) -> dict[str, Any]:
+        return {"bucket": "any", "conflicts": self.conflicts}
+
+    async def configure(self, conflicts: str) -> dict[str, Any]:
+        self.conflicts = conflicts
+        return await self.properties()
 
     async def get(self, key: bytes) -> Any:
         self.gets += 1

@@ -58,7 +58,7 @@ def test_windows_stand_before_their_phase(bench: Callable[..., list[dict[str, An
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["--workload", "a"], "choose from put, get, mixed"),
+        (["--workload", "z"], "choose from put, get, mixed"),
         (["--processes", "5", "--concurrency", "4"], "needs --concurrency 5 or more"),
         (["--processes", "5", "--keys", "4"], "needs --keys 5 or more"),
     ],

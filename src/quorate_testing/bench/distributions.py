@@ -1,4 +1,4 @@
-"""Which key comes next: uniform, or zipfian as in YCSB, the Yahoo! Cloud Serving Benchmark.
+"""Which key comes next: uniform, or zipfian or latest as in YCSB, the Yahoo! Cloud Serving Benchmark.
 
 YCSB draws zipfian ranks out of 10^10, and spreads them over the keys by a hash. So the hottest key gets one request in
 26, however many keys there are. Ranks follow Gray et al., "Quickly generating billion-record synthetic databases"
@@ -7,7 +7,7 @@ YCSB draws zipfian ranks out of 10^10, and spreads them over the keys by a hash.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from random import Random
 from typing import Final
 
@@ -35,6 +35,22 @@ def zipfian(keys: int, rng: Random, ranks: int = RANKS, zeta: float = ZETA) -> I
         share = chance * zeta
         rank = (0 if share < 1 else 1) if share < half else int(ranks * (eta * chance + 1 - eta) ** alpha)
         yield key_of(rank, keys)
+
+
+def latest(keys: Sized, rng: Random) -> Iterator[int]:
+    """A position in `keys`, which may grow. Ranks are zipfian by age, so the last key is the most popular."""
+    alpha, half = 1 / (1 - THETA), 1 + 0.5**THETA
+    ranks, zeta, eta = 0, 0.0, 1.0
+    while True:
+        if ranks < len(keys):
+            zeta += sum(rank**-THETA for rank in range(ranks + 1, len(keys) + 1))
+            ranks = len(keys)
+            if ranks > 2:
+                eta = (1 - (2 / ranks) ** (1 - THETA)) / (1 - half / zeta)
+        chance = rng.random()
+        share = chance * zeta
+        rank = (0 if share < 1 else 1) if share < half else int(ranks * (eta * chance + 1 - eta) ** alpha)
+        yield max(0, ranks - 1 - rank)
 
 
 def key_of(rank: int, keys: int) -> int:

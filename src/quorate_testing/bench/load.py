@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import time
 from collections.abc import Callable
 from random import Random, random
 from typing import Any, Final, Literal, Protocol
@@ -49,6 +50,11 @@ class Load(msgspec.Struct, frozen=True):
     reads: float = 50.0
     """Percentage of gets in the phase "mixed"."""
     distribution: Literal["uniform", "zipfian"] = "uniform"
+    ycsb: bool = False
+    """The phases are workloads of YCSB."""
+    fields: int = 0
+    """With `ycsb`, a value is a record of this many fields. 0: it is one piece of `value_bytes`."""
+    field_bytes: int = 100
     process: int = 0
     """Number of this process, from 0. `concurrency` and `rate` are its own; `keys` are those of all."""
     processes: int = 1
@@ -67,10 +73,10 @@ class MissingValue(QuorateError):
 class Bench:
     """Runs `load` against `bucket`."""
 
-    def __init__(self, bucket: Target, load: Load) -> None:
+    def __init__(self, bucket: Target, load: Load, key_name: Callable[[int], bytes] = b"user%012d".__mod__) -> None:
         self._bucket = bucket
         self._load = load
-        self._keys = [b"user%012d" % number for number in range(load.keys)]
+        self._keys = [key_name(number) for number in range(load.keys)]
         self._own_keys = self._keys[load.process :: load.processes]
         self._value = os.urandom(load.value_bytes)
         self._stopped = False
@@ -80,29 +86,43 @@ class Bench:
         """End the current phase, and skip those that follow."""
         self._stopped = True
 
-    async def preload(self) -> None:
-        """Write this process's keys. Raises the `QuorateError` of one that fails `PRELOAD_ATTEMPTS` times."""
+    async def preload(self) -> Recorded | None:
+        """Write this process's keys, and return what was measured if that is to be reported.
+
+        Raises the `QuorateError` of a key that fails `PRELOAD_ATTEMPTS` times.
+        """
+        await self._write_own_keys()
+        return None
+
+    async def _write_own_keys(self) -> Recorded:
         keys = iter(self._own_keys)
+        recorded = Recorded("load", self._load.windows or math.inf)
+        began = time.perf_counter()
 
         async def worker() -> None:
             for key in keys:
                 for attempt in range(1, PRELOAD_ATTEMPTS + 1):
                     if self._stopped:
                         return
+                    sent = time.perf_counter()
                     try:
                         await self._put(key)
+                        recorded.succeeded(sent - began, "insert", time.perf_counter() - sent)
                         break
                     except Forbidden:
                         raise
-                    except QuorateError:
+                    except QuorateError as error:
+                        recorded.failed(sent - began, "insert", type(error).__name__)
                         if attempt == PRELOAD_ATTEMPTS:
                             raise
                         await asyncio.sleep(PRELOAD_PAUSE_S)
 
         await asyncio.gather(*(worker() for _ in range(self._load.concurrency)))
+        recorded.seconds = time.perf_counter() - began
+        return recorded
 
     async def measure(self, phase: str) -> Recorded | None:
-        """Run "put", "get" or "mixed", after its warm-up. None if the load was stopped before."""
+        """Run a phase, such as "put", "get" or "mixed", after its warm-up. None if the load was stopped before."""
         if self._load.warm_up and not self._stopped:
             await self._run(phase, self._load.warm_up)
         return None if self._stopped else await self._run(phase, self._load.seconds)

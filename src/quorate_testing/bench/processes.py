@@ -20,15 +20,17 @@ import uvloop
 
 from quorate._platform import start_method
 from quorate.client.asynchronous import connect
+from quorate.core.buckets import BucketProperties
 from quorate.core.errors import QuorateError
 from quorate_testing.bench.checked import CheckedBench, Verdict
 from quorate_testing.bench.load import Bench, Load
 from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.ycsb import NOT_APPLICABLE, NotApplicable, YcsbBench
 
 LOAD: Final = "load"
 CHECK: Final = "check"
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-Result = Recorded | Verdict
+Result = Recorded | Verdict | NotApplicable
 
 
 class Cluster(NamedTuple):
@@ -45,11 +47,23 @@ class ProcessLost(QuorateError):
     """A process of the load has ended unexpectedly."""
 
 
+def bucket_properties(cluster: Cluster, conflicts: str | None) -> dict[str, Any]:
+    """The properties of the bucket, after `conflicts` was set if it is given."""
+
+    async def ask() -> dict[str, Any]:
+        async with connect(cluster.node, cluster.password, cluster.timeout_ms, ssl=cluster.tls) as client:
+            bucket = client.bucket(cluster.bucket)
+            found = await bucket.properties()
+            return found if conflicts in (None, found["conflicts"]) else await bucket.configure(conflicts=conflicts)
+
+    return {name: value for name, value in uvloop.run(ask()).items() if name in BucketProperties.__struct_fields__}
+
+
 def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], show: Callable[[Any], None]) -> None:
     """Run the phases in order, and call `show` with their results.
 
-    `LOAD` writes the keys, and has no result. If `CHECK` is among the phases, all reads are checked. Raises the
-    `QuorateError` that ends the load.
+    `LOAD` writes the keys, and has a result only for YCSB. If `CHECK` is among the phases, all reads are checked.
+    Raises the `QuorateError` that ends the load.
     """
     checked = CHECK in phases
     if processes == 1:
@@ -142,7 +156,7 @@ async def _run_phases(
     done: Callable[[Result | None], None],
 ) -> None:
     async with connect(cluster.node, cluster.password, cluster.timeout_ms, ssl=cluster.tls) as client:
-        bench = (CheckedBench if checked else Bench)(client.bucket(cluster.bucket), load)
+        bench = (CheckedBench if checked else YcsbBench if load.ycsb else Bench)(client.bucket(cluster.bucket), load)
         loop = asyncio.get_running_loop()
         for number in SIGNALS:
             loop.add_signal_handler(number, bench.stop)
@@ -151,8 +165,9 @@ async def _run_phases(
         try:
             for phase in phases:
                 if phase == LOAD:
-                    await bench.preload()
-                    done(None)
+                    done(await bench.preload())
+                elif phase in NOT_APPLICABLE:
+                    done(NotApplicable(phase, NOT_APPLICABLE[phase]))
                 elif isinstance(bench, CheckedBench) and phase == CHECK:
                     done(await bench.verify())
                 else:

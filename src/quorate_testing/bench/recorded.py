@@ -13,9 +13,14 @@ import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
+
+from quorate_testing.bench import histograms
+
+READS: Final = ("get", "read")
+"""The kinds of operation that do not write."""
 
 
 class Tally(msgspec.Struct):
@@ -24,6 +29,10 @@ class Tally(msgspec.Struct):
     latencies_us: defaultdict[int, int] = msgspec.field(default_factory=lambda: defaultdict(int))
     """How many operations took how long. A `Counter` would cost each operation half a microsecond more."""
     errors: Counter[str] = msgspec.field(default_factory=Counter)
+
+
+_Entry = tuple[tuple[int, str], Tally]
+"""((window, kind of operation), outcomes)"""
 
 
 class Recorded:
@@ -60,25 +69,17 @@ class Recorded:
 
     def report(self) -> dict[str, Any]:
         """The figures of the whole phase, and of each kind of operation."""
-        kinds = sorted({kind for _, kind in self._tallies})
         return {
             "phase": self.phase,
             "unix_ms": self._began_unix_ms,
             "seconds": round(self.seconds, 3),
             **_figures(self._tallies.items(), self.seconds),
-            "operations": {
-                kind: _figures([item for item in self._tallies.items() if item[0][1] == kind], self.seconds)
-                for kind in kinds
-            },
+            "operations": {kind: _figures(items, self.seconds) for kind, items in self._by_kind().items()},
         }
 
     def windows(self) -> list[dict[str, Any]]:
         """The figures of each window, including those in which nothing was done."""
-        if self._window_s == math.inf:
-            return []
-        places: defaultdict[int, list[tuple[tuple[int, str], Tally]]] = defaultdict(list)
-        for item in self._tallies.items():
-            places[item[0][0]].append(item)
+        places = self._by_window()
         return [
             {
                 "phase": self.phase,
@@ -89,14 +90,47 @@ class Recorded:
             for place in range(max(places, default=-1) + 1)
         ]
 
+    def measured(self) -> dict[str, Any]:
+        """The histograms that the figures come from, by kind of operation and by window."""
+        return {
+            "phase": self.phase,
+            "began_unix_ms": self._began_unix_ms,
+            "seconds": self.seconds,
+            "kinds": {kind: _histogram(items) for kind, items in self._by_kind().items()},
+            "window_s": 0.0 if self._window_s == math.inf else self._window_s,
+            "windows": {place: _histogram(items) for place, items in sorted(self._by_window().items())},
+        }
 
-def _figures(tallies: Iterable[tuple[tuple[int, str], Tally]], seconds: float) -> dict[str, Any]:
-    latencies, errors, failed = Counter[int](), Counter[str](), Counter[str]()
+    def _by_kind(self) -> dict[str, list[_Entry]]:
+        kinds = sorted({kind for _, kind in self._tallies})
+        return {kind: [item for item in self._tallies.items() if item[0][1] == kind] for kind in kinds}
+
+    def _by_window(self) -> defaultdict[int, list[_Entry]]:
+        places: defaultdict[int, list[_Entry]] = defaultdict(list)
+        for item in self._tallies.items() if self._window_s != math.inf else ():
+            places[item[0][0]].append(item)
+        return places
+
+
+def _sum(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any]]:
+    """The latencies of the operations that succeeded, and the counts of those that failed."""
+    latencies, errors, failed_gets = Counter[int](), Counter[str](), 0
     for (_, kind), tally in tallies:
         latencies.update(tally.latencies_us)
         errors.update(tally.errors)
-        failed[kind] += tally.errors.total()
-    count = latencies.total()
+        failed_gets += tally.errors.total() if kind in READS else 0
+    failed_puts = errors.total() - failed_gets
+    return latencies, {"failed_puts": failed_puts, "failed_gets": failed_gets, "errors": dict(sorted(errors.items()))}
+
+
+def _histogram(tallies: Iterable[_Entry]) -> dict[str, Any]:
+    latencies, failures = _sum(tallies)
+    return {"histogram": histograms.encode(latencies), **failures}
+
+
+def _figures(tallies: Iterable[_Entry], seconds: float) -> dict[str, Any]:
+    latencies, failures = _sum(tallies)
+    count, failed = latencies.total(), failures["failed_puts"] + failures["failed_gets"]
     p50_ms, p99_ms, p999_ms = percentiles_ms(latencies, (50, 99, 99.9))
     return {
         "count": count,
@@ -104,10 +138,8 @@ def _figures(tallies: Iterable[tuple[tuple[int, str], Tally]], seconds: float) -
         "p50_ms": p50_ms,
         "p99_ms": p99_ms,
         "p999_ms": p999_ms,
-        "success": round(count / (count + errors.total()), 6) if errors else 1.0,
-        "failed_puts": failed["put"],
-        "failed_gets": failed["get"],
-        "errors": dict(sorted(errors.items())),
+        "success": round(count / (count + failed), 6) if failed else 1.0,
+        **failures,
     }
 
 

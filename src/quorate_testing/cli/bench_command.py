@@ -4,38 +4,59 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.options import bucket_bytes, node_options
 from quorate.cli.tls import tls_context
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS, VALUE_BYTES_MAX_DEFAULT
+from quorate_testing.bench import ycsb
 from quorate_testing.bench.checked import Verdict
 from quorate_testing.bench.distributions import DISTRIBUTIONS
 from quorate_testing.bench.load import Load
-from quorate_testing.bench.processes import CHECK, LOAD, Cluster, run_phases
+from quorate_testing.bench.processes import CHECK, LOAD, Cluster, bucket_properties, run_phases
 from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.results import ResultsFile
+from quorate_testing.cli.bench_results import compare_command, plot_command
 
-WORKLOADS = ("put", "get", "mixed")
+PLAIN = ("put", "get", "mixed")
+YCSB = tuple(sorted(ycsb.WORKLOADS | ycsb.NOT_APPLICABLE))
+PLAIN_OPTIONS = ("check", "reads", "distribution")
+YCSB_OPTIONS = ("phases", "fields", "field_bytes", "conflicts")
+YCSB_BUCKET = "ycsb"
+FIELD_OVERHEAD_BYTES = 16
+OUTPUT_WINDOW_S = 1.0
+"""A result file has windows even without --windows, for `quorate bench plot`."""
 TITLES = f"{'':14}{'ops/s':>10}{'p50 ms':>10}{'p99 ms':>10}{'p99.9 ms':>10}"
 
 
-class BenchCommand(click.Command):
-    """Accepts `quorate bench run` for `quorate bench`."""
+class BenchGroup(click.Group):
+    """Runs the subcommand that is named first, or else `run`."""
 
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, args[1:] if args[:1] == ["run"] else args)
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
+    ) -> click.Context:
+        if args and args[0] in self.commands:
+            return self.commands[args[0]].make_context(f"{info_name} {args[0]}", args[1:], parent, **extra)
+        return self.commands["run"].make_context(info_name, args, parent, **extra)
 
 
-def _workloads(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
-    names = text.split(",")
-    for name in names:
-        if name not in WORKLOADS:
-            raise click.BadParameter(f"unknown workload '{name}'; choose from {', '.join(WORKLOADS)}")
-    return names
+def _some_of(*choices: str) -> Callable[[click.Context, click.Parameter, str], list[str]]:
+    """A callback that splits an option's value at its commas."""
+
+    def split(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
+        names = [name.strip().lower() for name in text.split(",")]
+        for name in names:
+            if name not in choices:
+                raise click.BadParameter(f"unknown name '{name}'; choose from {', '.join(choices)}")
+        return names
+
+    return split
 
 
 def _number(
@@ -45,20 +66,22 @@ def _number(
 
 
 @click.command(
-    "bench",
-    cls=BenchCommand,
+    "run",
     epilog="\b\nExamples:\n"
     "  quorate bench                                            maximum throughput of puts, then of gets\n"
     "  quorate bench --workload mixed --rate 1000 --seconds 60  latency at 1,000 operations per second\n"
-    "  quorate bench --workload mixed --reads 95 --distribution zipfian --processes 4",
+    "  quorate bench --workload mixed --reads 95 --distribution zipfian --processes 4\n"
+    "  quorate bench --workload a,b,c,f,d --output today.json   the workloads of YCSB\n"
+    "  quorate bench compare before.json after.json             two runs side by side\n"
+    "  quorate bench plot today.json --output today.svg         a run as a chart",
 )
 @click.option(
     "--workload",
     metavar="NAME,…",
     default="put,get",
     show_default=True,
-    callback=_workloads,
-    help="What to measure, in this order: put, get, or mixed.",
+    callback=_some_of(*PLAIN, *YCSB),
+    help="What to measure, in this order: put, get or mixed, or YCSB's workloads a to f.",
 )
 @_number("--reads", "PERCENT", click.FloatRange(0, 100), 50, "Share of gets in the workload mixed.")
 @_number("--seconds", "SECONDS", click.FloatRange(0.1), 10, "Duration of each workload.")
@@ -91,20 +114,31 @@ def _number(
     "Time limit of each operation, including retries.",
 )
 @click.option(
-    "--bucket", metavar="NAME", default="bench", show_default=True, help="Bucket to write to. The keys stay there."
+    "--bucket",
+    metavar="NAME",
+    default="bench",
+    help=f"Bucket to write to. The keys stay there.  [default: bench; for YCSB: {YCSB_BUCKET}]",
+)
+@click.option(
+    "--output", type=click.Path(dir_okay=False, writable=True, path_type=Path), help="Also write all results to a file."
+)
+@click.option(
+    "--phases",
+    metavar="NAME,…",
+    default="load,run",
+    show_default=True,
+    callback=_some_of("load", "run"),
+    help="YCSB: load inserts the keys, and run uses keys that are there.",
+)
+@_number("--fields", "N", click.IntRange(1, 1000), 10, "YCSB: fields of each value, unless --value-bytes is given.")
+@_number("--field-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT // 1000), 100, "YCSB: size of each field.")
+@click.option(
+    "--conflicts",
+    type=click.Choice(["siblings", "lww"]),
+    help=f"YCSB: set this property of the bucket first.  [default: lww for {YCSB_BUCKET}; otherwise unchanged]",
 )
 @node_options
-def bench_command(
-    node: str,
-    password: str | None,
-    timeout_ms: float,
-    bucket: str,
-    workload: list[str],
-    processes: int,
-    check: bool,
-    as_json: bool,
-    **load: Any,
-) -> int:
+def run_command(node: str, password: str | None, as_json: bool, output: Path | None, **options: Any) -> int:
     """Measure throughput and latency of a running cluster.
 
     Writes every key once, then runs each workload and prints its operations per second and latency percentiles. Errors
@@ -114,39 +148,112 @@ def bench_command(
     once more. The exit code is 1 if a write was missed or lost, or a key could not be read.
 
     --json prints one JSON object per line: with --windows one for each window, then one for each workload, and with
-    --check a last one with the number of keys, and of those that were lost or unread.
+    --check a last one with the number of keys, and of those that were lost or unread. YCSB's workload e cannot be run:
+    its line has phase, applicable (false) and reason.
     """
+    context = click.get_current_context()
+    given = {name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT}
+    is_ycsb = options["workload"][0] in YCSB
+    _refuse_contradictions(options, given, is_ycsb)
+    if output and not output.parent.is_dir():
+        raise click.UsageError(f"--output: there is no folder {output.parent}")
+    if is_ycsb and "bucket" not in given:
+        options |= {"bucket": YCSB_BUCKET, "conflicts": options["conflicts"] or "lww"}
+    in_fields = is_ycsb and "value_bytes" not in given
+    options |= {"value_bytes": None} if in_fields else {"fields": None, "field_bytes": None}
+    if output and not options["windows"]:
+        options["windows"] = OUTPUT_WINDOW_S
+    cluster = Cluster(node, password, options["timeout_ms"], bucket_bytes(options["bucket"]), tls_context())
+    properties = bucket_properties(cluster, options["conflicts"]) if output or options["conflicts"] else {}
+    in_force = options | {"concurrency": None} if options["rate"] else options
+    file = ResultsFile(output, in_force, properties) if output else None
+    load = Load(
+        **{
+            name: options[name]
+            for name in Load.__struct_fields__
+            if name != "processes" and options.get(name) is not None
+        },
+        ycsb=is_ycsb,
+    )
+    printer = _Printer(as_json, "windows" in given, file)
+    try:
+        run_phases(cluster, load, options["processes"], _phases(options), printer.show)
+    finally:
+        if file:
+            file.write()
+    return ERROR if printer.failed else OK
+
+
+bench_command = BenchGroup(
+    "bench", [run_command, compare_command, plot_command], params=run_command.params, help=run_command.help
+)
+
+
+def _refuse_contradictions(options: dict[str, Any], given: set[str], is_ycsb: bool) -> None:
+    if any((name in YCSB) != is_ycsb for name in options["workload"]):
+        raise click.UsageError("the workloads a to f use other keys than put, get and mixed; run them separately")
+    for name in sorted(given.intersection(PLAIN_OPTIONS if is_ycsb else YCSB_OPTIONS)):
+        workloads = "put, get and mixed" if is_ycsb else "a to f"
+        raise click.UsageError(f"--{name.replace('_', '-')} is only for the workloads {workloads}")
+    if "value_bytes" in given and given & {"fields", "field_bytes"}:
+        raise click.UsageError("give either --value-bytes, or --fields and --field-bytes")
+    if options["fields"] * (options["field_bytes"] + FIELD_OVERHEAD_BYTES) > VALUE_BYTES_MAX_DEFAULT:
+        raise click.UsageError(f"a value has at most {VALUE_BYTES_MAX_DEFAULT} bytes; use fewer or smaller fields")
     for name in ("concurrency", "keys"):
-        if load[name] < processes:
+        if options[name] < (processes := options["processes"]):
             raise click.UsageError(f"--processes {processes} needs --{name} {processes} or more")
-    failed = False
 
-    def show(result: Recorded | Verdict) -> None:
-        nonlocal failed
-        if isinstance(result, Verdict):
-            failed = failed or result.lost + result.unread > 0
-            lines = [msgspec.to_builtins(result)]
+
+def _phases(options: dict[str, Any]) -> list[str]:
+    loads = "load" in options["phases"] and set(options["workload"]) != set(ycsb.NOT_APPLICABLE)
+    workloads = options["workload"] if "run" in options["phases"] else []
+    return [*([LOAD] if loads else []), *workloads, *([CHECK] if options["check"] else [])]
+
+
+class _Printer:
+    """Prints the result of each phase, and adds it to the result file."""
+
+    def __init__(self, as_json: bool, with_windows: bool, file: ResultsFile | None) -> None:
+        self._as_json = as_json
+        self._with_windows = with_windows
+        self._file = file
+        self.failed = False
+        """A check has found a write that was missed or lost."""
+        if not as_json:
+            click.echo(TITLES)
+
+    def show(self, result: Recorded | Verdict | ycsb.NotApplicable) -> None:
+        if isinstance(result, Recorded):
+            lines = [*(result.windows() if self._with_windows else []), result.report()]
+            self.failed |= "StaleRead" in lines[-1]["errors"]
+            if self._file:
+                self._file.phases.append(result)
         else:
-            lines = [*result.windows(), result.report()]
-            failed = failed or "StaleRead" in lines[-1]["errors"]
+            lines = [msgspec.to_builtins(result)]
+            if isinstance(result, Verdict):
+                self.failed |= result.lost + result.unread > 0
+            elif self._file:
+                self._file.not_applicable += lines
         for line in lines:
-            click.echo(json.dumps(line) if as_json else _text(line))
-
-    if not as_json:
-        click.echo(TITLES)
-    phases = [LOAD, *workload, *([CHECK] if check else [])]
-    cluster = Cluster(node, password, timeout_ms, bucket_bytes(bucket), tls_context())
-    run_phases(cluster, Load(**load), processes, phases, show)
-    return ERROR if failed else OK
+            click.echo(json.dumps(line) if self._as_json else _text(line))
 
 
 def _text(line: dict[str, Any]) -> str:
     if line["phase"] == CHECK:
         return f"{line['keys']} keys read: {line['lost']} lost an acknowledged put, {line['unread']} not readable"
+    if "reason" in line:
+        return f"{line['phase']:14}not applicable: {line['reason']}"
     if "at_s" in line:
         return _row(f"  at {line['at_s']:g} s", line)
     kinds = line["operations"]
-    rows = [_row(f"  {kind}s", figures) for kind, figures in kinds.items()] if len(kinds) > 1 else []
+    rows = (
+        [
+            _row("  " + ("read+writes" if kind == "read_modify_write" else f"{kind}s"), figures)
+            for kind, figures in kinds.items()
+        ]
+        if len(kinds) > 1
+        else []
+    )
     return "\n".join([_row(line["phase"], line), *rows])
 
 

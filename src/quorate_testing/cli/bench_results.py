@@ -1,0 +1,79 @@
+"""`quorate bench compare` and `quorate bench plot`: read the files that `quorate bench --output` wrote."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+
+from quorate.cli.options import json_option
+from quorate.cli.tables import show_table, table_of
+from quorate_testing.bench.plots import plot
+from quorate_testing.bench.results import FIGURES, Results, differences, ratios, read_results
+
+RESULT = click.Path(exists=True, dir_okay=False, path_type=Path)
+RUNS_MAX = 16
+
+
+@click.command("compare", epilog="\b\nExample:\n  quorate bench compare before.json after.json")
+@click.argument("first", metavar="A.json", type=RESULT)
+@click.argument("second", metavar="B.json", type=RESULT)
+@json_option
+def compare_command(first: Path, second: Path, as_json: bool) -> None:
+    """Print the figures of two runs, and the ratio of the second to the first.
+
+    --json prints one JSON object per line. The first says how the runs differ: different, only_first and only_second.
+    The others have phase, operation, and each figure with first, second and ratio.
+    """
+    runs = read_results(first), read_results(second)
+    unlike, rows = differences(*runs), list(ratios(*runs))
+    if as_json:
+        click.echo("\n".join(map(json.dumps, [unlike, *rows])))
+        return
+    for name, (ours, theirs) in unlike["different"].items():
+        click.secho(f"not the same: {name} {_text(ours)} and {_text(theirs)}", fg="yellow")
+    for names, path in ((unlike["only_first"], first), (unlike["only_second"], second)):
+        if names:
+            click.echo(f"only in {path.name}: {', '.join(names)}")
+    if rows:
+        _show_ratios(rows, first.name, second.name)
+    else:
+        click.echo("the two runs have no phase in common")
+
+
+@click.command("plot", epilog="\b\nExample:\n  quorate bench plot before.json after.json --output both.svg")
+@click.argument("results", metavar="RESULT.json…", type=RESULT, nargs=-1, required=True)
+@click.option("--output", required=True, type=click.Path(dir_okay=False, path_type=Path), help="FILE.svg or FILE.png.")
+@json_option
+def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None:
+    """Draw latency by percentile, and throughput over time, for one or more runs.
+
+    Needs matplotlib: pip install 'quorate[plots]'.
+    """
+    if len(results) > RUNS_MAX:
+        raise click.UsageError(f"a chart shows at most {RUNS_MAX} runs")
+    runs: dict[str, Results] = {}
+    for path in results:
+        runs[str(path) if path.stem in runs else path.stem] = read_results(path)
+    plot(runs, output)
+    click.echo(json.dumps({"output": str(output)}) if as_json else f"drawn: {output}")
+
+
+def _show_ratios(rows: list[dict[str, Any]], first: str, second: str) -> None:
+    table = table_of("phase", "operation", "figure", first, second, "ratio")
+    for row in rows:
+        titles = row["phase"], row["operation"].replace("_", "-")
+        for name in FIGURES:
+            pair = row[name]
+            if name != "success" or (pair["first"], pair["second"]) != (1, 1):
+                ratio = "–" if pair["ratio"] is None else f"{pair['ratio']:.3f}"
+                table.add_row(*titles, name, f"{pair['first']:,}", f"{pair['second']:,}", ratio)
+                titles = "", ""
+        table.add_section()
+    show_table(table)
+
+
+def _text(value: object) -> str:
+    return ",".join(map(str, value)) if isinstance(value, list) else str(value)

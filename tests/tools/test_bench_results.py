@@ -1,0 +1,150 @@
+"""`quorate bench` with YCSB's workloads, its result files, and the commands that read them."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from collections.abc import Callable
+from itertools import islice
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.cli.main import run
+from quorate_testing.bench import histograms
+from quorate_testing.bench.distributions import latest
+from quorate_testing.bench.results import read_results
+from tests.tools.bench_fakes import FakeCluster
+
+FEW = ("--seconds", "0.1", "--warm-up", "0", "--keys", "20", "--concurrency", "4")
+Bench = Callable[..., list[dict[str, Any]]]
+
+
+@pytest.fixture(autouse=True)
+def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeCluster:
+    made = FakeCluster()
+    monkeypatch.setattr("quorate_testing.bench.processes.connect", made)
+    monkeypatch.chdir(tmp_path)
+    return made
+
+
+@pytest.fixture
+def bench(capfd: pytest.CaptureFixture[str]) -> Bench:
+    """Runs `quorate bench … --json` and returns its lines."""
+
+    def call(*arguments: str) -> list[dict[str, Any]]:
+        capfd.readouterr()
+        assert run(["bench", *arguments, "--json"]) == 0, capfd.readouterr().err
+        return [json.loads(line) for line in capfd.readouterr().out.splitlines()]
+
+    return call
+
+
+@pytest.mark.parametrize(
+    ("workload", "write", "share"),
+    [("a", "update", 0.5), ("b", "update", 0.05), ("c", "", 0), ("d", "insert", 0.05), ("f", "read_modify_write", 0.5)],
+)
+def test_workloads_have_their_proportions(bench: Bench, workload: str, write: str, share: float) -> None:
+    load, measured = bench("run", "--workload", workload, *FEW, "--rate", "20000")
+    assert (load["phase"], load["operations"]["insert"]["count"]) == ("load", 20)
+    counts = Counter({kind: figures["count"] for kind, figures in measured["operations"].items()})
+    assert counts["read"] + counts[write] == 2000
+    assert counts[write] / 2000 == pytest.approx(share, rel=0.5 if share < 0.1 else 0.15)
+
+
+def test_ycsb_has_its_own_keys_records_and_bucket(bench: Bench, cluster: FakeCluster) -> None:
+    lines = bench("--workload", "E,f", "--fields", "3", "--field-bytes", "7", *FEW)
+    assert [(line["phase"], line.get("applicable")) for line in lines] == [("load", None), ("e", False), ("f", None)]
+    bucket = cluster.buckets[b"ycsb"]
+    assert bucket.conflicts == "lww"
+    record = msgspec.msgpack.decode(bucket.values[b"user6284781860667377211"])  # YCSB's first key.
+    assert {name: len(data) for name, data in record.items()} == {"field0": 7, "field1": 7, "field2": 7}
+    bench("--workload", "a", "--bucket", "mine", "--value-bytes", "5", *FEW)
+    assert cluster.buckets[b"mine"].conflicts == "siblings"
+    assert set(map(len, cluster.buckets[b"mine"].values.values())) == {5}
+
+
+def test_loading_and_running_can_be_separate(bench: Bench) -> None:
+    (unloaded,) = bench("--workload", "c", "--phases", "run", *FEW)
+    assert (unloaded["count"], set(unloaded["errors"]), unloaded["failed_puts"]) == (0, {"MissingValue"}, 0)
+    assert [line["phase"] for line in bench("--workload", "c", "--phases", "load", *FEW)] == ["load"]
+    assert bench("--workload", "c", "--phases", "run", *FEW)[0]["errors"] == {}
+
+
+def test_the_latest_keys_are_the_most_popular() -> None:
+    keys = list(range(100))
+    positions = latest(keys, Random(1))
+    assert [place for place, _ in Counter(islice(positions, 5000)).most_common(2)] == [99, 98]
+    keys.append(100)
+    assert Counter(islice(positions, 5000)).most_common(1)[0][0] == 100
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *("--workload a,put", "--workload a --check", "--workload a --reads 5", "--fields 3", "--phases load"),
+        *("--workload a --value-bytes 5 --fields 2", "--output absent/run.json"),
+    ],
+)
+def test_contradictions_are_refused(words: str, cluster: FakeCluster) -> None:
+    assert run(["bench", *words.split()]) == 2
+    assert cluster.buckets == {}
+
+
+def test_two_runs_are_compared(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None:
+    printed = bench("--workload", "mixed,put", "--rate", "500", "--output", "a.json", "--password", "hidden", *FEW)
+    bench("--workload", "mixed", "--rate", "1000", "--output", "b.json", "--processes", "2", *FEW)
+    assert [phase["report"] for phase in json.loads(Path("a.json").read_text())["phases"]] == printed
+    assert "hidden" not in Path("a.json").read_text()
+    assert read_results(Path("b.json")).phases[0].latencies_us().total() == 100
+    unlike, *rows = bench("compare", "a.json", "b.json")
+    assert (unlike["different"]["rate"], unlike["only_first"], unlike["only_second"]) == ([500, 1000], ["put"], [])
+    assert [row["operation"] for row in rows] == ["all", "get", "put"]
+    rates = rows[0]["ops_per_s"]
+    assert rates["first"] == printed[0]["ops_per_s"]
+    assert rates["ratio"] == pytest.approx(rates["second"] / rates["first"], abs=1e-4)
+    assert run(["bench", "compare", "a.json", "b.json"]) == 0
+    assert "p99_ms" in capfd.readouterr().out
+
+
+def test_runs_are_drawn(bench: Bench) -> None:
+    pytest.importorskip("matplotlib")
+    bench("--workload", "get,put", "--output", "a.json", *FEW)
+    assert bench("plot", "a.json", "--output", "a.svg") == [{"output": "a.svg"}]
+    assert all(text in Path("a.svg").read_text() for text in ("Latency by percentile", "Throughput", ">get<", ">put<"))
+    bench("plot", "a.json", "a.json", "--output", "a.png")
+    assert Path("a.png").read_bytes().startswith(b"\x89PNG")
+
+
+def test_a_plot_without_matplotlib_names_the_extra(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    bench("--workload", "get", "--output", "a.json", *FEW)
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    assert run(["bench", "plot", "a.json", "--output", "a.svg"]) == 1
+    assert "quorate[plots]" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("old", "new"), [('"format": 1', '"format": 2'), ("HISTF", "HISTFx"), ("{", "[")])
+def test_other_files_are_refused(bench: Bench, old: str, new: str, capfd: pytest.CaptureFixture[str]) -> None:
+    bench("--workload", "get", "--output", "a.json", *FEW)
+    Path("b.json").write_text(Path("a.json").read_text().replace(old, new))
+    assert run(["bench", "compare", "a.json", "b.json"]) == 1
+    assert "b.json" in capfd.readouterr().err
+
+
+@given(st.dictionaries(st.integers(1, histograms.LATENCY_US_MAX), st.integers(1, 10**9), max_size=20))
+def test_histograms_keep_three_digits(latencies_us: dict[int, int]) -> None:
+    decoded = histograms.decode(histograms.encode(latencies_us))
+    expected = Counter[int]()
+    for latency_us, count in latencies_us.items():
+        highest = min(value for value in decoded if value >= latency_us)
+        assert highest <= latency_us * 1.001
+        expected[highest] += count
+    assert decoded == expected
