@@ -454,6 +454,30 @@ def test_update_changes_once_within_its_time_and_never_to_nothing(play) -> None:
     play(scenario, nodes=1)
 
 
+def test_further_attempts_start_an_update_again_that_was_not_done(play) -> None:
+    async def scenario(db: Any, cluster: FakeCluster) -> None:
+        (node,) = cluster.nodes
+        bucket, seen = db.bucket("b"), []
+        for attempts, reads in (({}, 1), ({"attempts": 1}, 1), ({"attempts": 5}, 3)):
+            seen.clear()
+            # Each pause is longer than the time limit, so that the client does not retry within an attempt.
+            node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n")
+            with pytest.raises(Unavailable):
+                await bucket.update("k", lambda value: seen.append(value) or 1, timeout_ms=300, **attempts)
+            assert len(seen) == reads
+        node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n", b"$2\r\nok\r\n")
+        assert await bucket.update("k", lambda value: 1, timeout_ms=300, attempts=4) == 1
+        seen.clear()
+        node.script = on(b"KV.PUT", HANG)
+        with pytest.raises(OutcomeUnknown):
+            await bucket.update("k", lambda value: seen.append(value) or 1, timeout_ms=300, attempts=9)
+        assert len(seen) == 1
+        with pytest.raises(CallerError, match="attempts"):
+            await bucket.update("k", lambda value: 1, attempts=0)
+
+    play(scenario, nodes=1)
+
+
 def test_documents(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         assert await db.status() == {"nodes": 3}

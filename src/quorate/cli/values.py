@@ -218,7 +218,7 @@ def keys_command(
             arguments = [*listing, "LIMIT", page]
             _add(arguments, "CURSOR", cursor or None)
             _add(arguments, "TIMEOUT", timeout_ms)
-            next_cursor, keys = link.command(*arguments)
+            next_cursor, keys, *_ = link.command(*arguments)
             if listing[0] == "KV.RANGE":
                 keys = [split_name(key)[1] for key in keys]
             write_bytes(b"".join(_key_line(key, as_json) for key in keys))
@@ -250,7 +250,7 @@ def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tupl
     arguments: list[bytes | str | int] = ["KV.GET", name]
     _add(arguments, "R", r)
     _add(arguments, "TIMEOUT", timeout_ms)
-    context, rows = link.command(*arguments)
+    context, rows, *_ = link.command(*arguments)
     return context.decode(), rows
 
 
@@ -289,7 +289,7 @@ def _key_line(key: bytes, as_json: bool) -> bytes:
 
 def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: bool) -> None:
     if isinstance(reply, list):
-        context, rows = reply
+        context, rows, *_ = reply
         state = f"has another value now, with the context {context.decode()}" if rows else "does not exist"
         raise ConditionNotMet(f"nothing was written: {bucket}/{key} {state}")
     context = reply.decode()

@@ -109,7 +109,7 @@ class Bucket:
         seconds until it expires, 0 for ever (both as the bucket says by default); `strict`: no replicas but the key's
         own count.
 
-        In a bucket without conflicts, a put can have a condition. `if_absent` and `if_present`: the key holds nothing,
+        In a `conflicts=none` bucket, a put can have a condition. `if_absent` and `if_present`: the key holds nothing,
         or something. `if_context`: nothing was written since the get or put that gave this context. There, `context`
         means the same, since no sibling could keep what you have not seen. If the condition is not met, nothing is
         stored, and `ConditionNotMet` is raised. Its `got` is what the key holds instead. Other buckets refuse these
@@ -182,7 +182,7 @@ class Bucket:
         without it they raise `SiblingsError`. `ttl` is the new value's lifetime, as for `put`: the old one's is not
         taken over. After `OutcomeUnknown`, call its `retry()`: another `update` might change the value twice.
 
-        In a bucket without conflicts this is atomic. If another client writes between the read and the write, `change`
+        In a `conflicts=none` bucket this is atomic. If another client writes between the read and the write, `change`
         is called again with the new value, so it should do nothing else. If others are faster until the time is over,
         `ConditionNotMet` is raised, and nothing is written.
 
@@ -318,7 +318,7 @@ class Bucket:
         return SortedSet(self._calls, self._name, key)
 
     def lock(self, name: Key, ttl: int = 10, timeout: float = 10) -> Lock:
-        """A lock on `name`, which is a key of this bucket; the bucket must be one without conflicts.
+        """A lock on `name`, which is a key of this bucket; it must be a `conflicts=none` bucket.
 
         `ttl`: seconds until it expires. `timeout`: how many seconds to wait for other holders; 0: not at all.
         """
