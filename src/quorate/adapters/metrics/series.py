@@ -87,6 +87,10 @@ def _peers(facts: Facts) -> Iterable[Sample]:
     return [((name,), float(peer["state"] == "up")) for name, peer in facts.report["peers"].items()]
 
 
+def _trees_being_built(facts: Facts) -> Iterable[Sample]:
+    return [((), facts.report["trees"]["partitions"] - facts.report["trees"]["ready"])]
+
+
 def _transfer(field: str) -> Read:
     return _one(lambda facts: facts.report["transfer"].get(field, 0))
 
@@ -214,7 +218,7 @@ SERIES: tuple[Series, ...] = (
     ),
     Series(
         "quorate_trees_being_built", "gauge", "Hash trees that are still being built.",
-        _one(lambda facts: facts.report["trees"]["partitions"] - facts.report["trees"]["ready"]),
+        _trees_being_built,
     ),
     Series(
         "quorate_damaged_records", "gauge", "Records with a wrong checksum that are not restored yet.",
@@ -282,6 +286,12 @@ SERIES: tuple[Series, ...] = (
            "More than a second from the clock of Prometheus: run chrony or systemd-timesyncd on all machines."),
     Series("quorate_uptime_seconds", "gauge", "Time since this process started.",
            _one(lambda facts: facts.report["uptime_s"])),
+    # Names of the first release
+    _counted("quorate_writes_stood_in_total", "writes_to_fallbacks",
+             "Earlier name of `quorate_writes_to_fallbacks_total`."),
+    Series("quorate_trees_unready", "gauge", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
+    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _one(lambda _: 0)),
+    # Everything else
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),
 )  # fmt: skip

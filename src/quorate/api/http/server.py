@@ -170,6 +170,7 @@ class HttpServer(web.Server):
         call.held_bytes += size
         self.held_bytes += size
         if not self.memory.hold(call.connection, call.held_bytes):
+            self.store.count("http_sheds")
             raise overloaded("requests of other clients take up all memory for large values; retry later", 1000)
 
     def check_again(self, call: Call) -> None:

@@ -33,6 +33,8 @@ from quorate.node.view import ClusterView
 
 AWAY_MS: Final = 60_000.0
 """A member that cannot be reached for so long may be lost. A restart takes less."""
+EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
+"""Of counters that the first release called differently. Reports have them under both names."""
 CELL_TYPES: Final = {
     COUNTER: "counter",
     HASH: "hash",
@@ -125,7 +127,7 @@ class Inspection:
             "clients_held_bytes": self._load.memory.held_bytes + self._load.memory.reading_bytes,
             "clients_held_bytes_max": self._load.memory.bytes_max,
             "background_rate_per_s": round(self._load.background.rate_per_s),
-            "counters": dict(sorted(self._ports.counters.items())),
+            "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
         }
 
@@ -337,3 +339,8 @@ def _describe_cells(cells: Cells) -> list[dict[str, Any]]:
         for kind, name in CELL_TYPES.items()
         if (found := cells_of_type(cells, kind))
     ]
+
+
+def _with_earlier_names(counters: dict[str, int]) -> dict[str, int]:
+    earlier = {EARLIER_NAMES[name]: count for name, count in counters.items() if name in EARLIER_NAMES}
+    return dict(sorted((counters | earlier).items()))
