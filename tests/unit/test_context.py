@@ -16,6 +16,7 @@ from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX
+from quorate.core.old_formats.events import renumbered_context
 from quorate.core.ranges import COUNT_MAX as COUNTER_MAX
 from quorate.core.record import EMPTY_CONTEXT, Context
 
@@ -82,7 +83,7 @@ def test_a_token_of_the_first_version_stays_readable() -> None:
     assert encode_context(context) == "AZSCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB84SNFZ4kLFC6Pg"
     assert decode_context("AZOCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB84SNFZ4KZ0fnA") == context
     context = msgspec.structs.replace(context, key_hash=0)
-    assert decode_context("AZKCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB9xmZUE") == context
+    assert decode_context("AZKCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB9xmZUE") == renumbered_context(context)
 
 
 def test_every_cut_is_noticed() -> None:

@@ -20,7 +20,7 @@ from quorate.cli.link import Link
 from quorate.cli.options import json_option, node_options
 from quorate.cli.tables import progress_bar, show_document, show_table, size_text, table_of
 from quorate.core.backups import ID_FORMAT, KEEP_MAX
-from quorate.core.errors import CallerError, Forbidden, QuorateError
+from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
 from quorate.core.ring.coverage import uncovered_partitions
 from quorate.core.ring.region_changes import buckets_elsewhere
 from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
@@ -221,8 +221,17 @@ def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
 @json_option
 def list_command(folder: Path, as_json: bool) -> None:
     """List the backups in the folder DEST on this machine."""
-    documents = [_document(read_backup(folder, backup_id)) for backup_id in backup_ids(folder)]
+    documents = [_document(_listed(folder, backup_id)) for backup_id in backup_ids(folder)]
     show_document(documents, as_json, _print_list)
+
+
+def _listed(folder: Path, backup_id: str) -> Backup:
+    """A backup of a newer version is listed without parts, so that it does not hide the others."""
+    try:
+        return read_backup(folder, backup_id)
+    except NewerFormat as error:
+        click.echo(str(error), err=True)
+        return Backup(backup_id, folder / backup_id, {}, {"all": str(error)})
 
 
 @backup_command.command(

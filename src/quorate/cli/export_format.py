@@ -7,6 +7,11 @@
 `read_line` returns exactly what `write_line` was given. A JSON value is part of its line as it was written, digit for
 digit. Text is text. Other bytes are `value_base64`, and a key that is not text is `key_base64`. A JSON value that
 contains line breaks has both: `value` without them for other programs, and `value_base64` with them.
+
+A value without `expires` never expires. Exports of format 1 had the same fields but no lifetimes, and their values get
+the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
+Its own exports have no marker, and `shows_lifetimes` recognises them by what format 1 could not contain. A later format
+has to name itself in the field `export_format` of its first line.
 """
 
 from __future__ import annotations
@@ -15,10 +20,12 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from quorate.core.errors import CallerError
+from quorate.core.errors import CallerError, NewerFormat
 from quorate.core.keyspace import check_key
 
 JSON_TYPE = "application/json"
+EXPORT_FORMAT = 2
+_MARKER = b" "
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
@@ -40,6 +47,11 @@ class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     value_base64: bytes | None = None
     expires: datetime | None = None
     siblings: list[_Line] = []
+    export_format: int | None = None
+
+
+class _Head(msgspec.Struct):
+    export_format: int = EXPORT_FORMAT
 
 
 _decode = msgspec.json.Decoder(_Line).decode
@@ -68,6 +80,38 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
         raise CallerError(f"not a line of an export: {error}") from None
     check_key(key)
     return key, values
+
+
+def marked(line: bytes) -> bytes:
+    """A line of `write_line` with the marker of its format."""
+    return line[:-1] + _MARKER + b"\n"
+
+
+def shows_lifetimes(line: bytes) -> bool:
+    """True if `line` cannot be of format 1, so that its export has all lifetimes."""
+    try:
+        found = _decode(line)
+        return line.rstrip(b"\r\n").endswith(_MARKER) or any(map(_is_after_format_1, found.siblings or [found]))
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+
+
+def _is_after_format_1(line: _Line) -> bool:
+    """Format 1 always named a content type, wrote each value once, and removed the spaces from JSON."""
+    value = bytes(line.value)
+    if line.expires is not None or line.content_type == "":
+        return True
+    return bool(value) and (line.value_base64 is not None or value != msgspec.json.format(value, indent=-1))
+
+
+def refuse_newer_export(path: object, first_line: bytes) -> None:
+    """Raise `NewerFormat` if the file begins like an export of a later format."""
+    try:
+        found = msgspec.json.decode(first_line, type=_Head).export_format
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return
+    if found > EXPORT_FORMAT:
+        raise NewerFormat(path, f"it has export format {found}, and this version reads formats up to {EXPORT_FORMAT}")
 
 
 def _fields_of(value: Value) -> _Line:

@@ -52,9 +52,12 @@ class Journal:
         self.progress = progress
 
     @classmethod
-    def open(cls, path: Path, rejects_path: Path, wanted: Progress, restart: bool = False) -> Journal:
+    def open(
+        cls, path: Path, rejects_path: Path, wanted: Progress, restart: bool = False, former_fingerprint: str = ""
+    ) -> Journal:
         """The journal of the import that `wanted` describes: a new one, or that of its interrupted first part.
 
+        `former_fingerprint`: the file's, as the first release computed it.
         Raises `CallerError` if `path` belongs to another import.
         """
         try:
@@ -64,6 +67,10 @@ class Journal:
         if found is None:
             wanted.run = secrets.token_hex(8)
             found = wanted
+        elif found.fingerprint == former_fingerprint:
+            found.fingerprint, found.cluster_id = wanted.fingerprint, found.cluster_id or wanted.cluster_id
+            if found.offset < wanted.offset:  # That release began at 0, also before the header of a CSV file.
+                found.offset, found.line = wanted.offset, wanted.line
         for name, what in _IDENTITY.items():
             if getattr(found, name) != getattr(wanted, name):
                 raise CallerError(f"{path} records an interrupted import {what}. Finish that one, or {_RESTART}")
@@ -102,6 +109,15 @@ _IDENTITY = {
     "key_field": "with another --key",
     "fingerprint": "of another file",
 }
+
+
+def fingerprint_of_format_1(source: BinaryIO) -> str:
+    """A hash of the beginning of a file alone. Its position stays."""
+    position = source.tell()
+    source.seek(0)
+    found = hashlib.blake2b(source.read(_FINGERPRINT_BYTES), digest_size=16)
+    source.seek(position)
+    return found.hexdigest()
 
 
 def fingerprint(source: BinaryIO) -> str:

@@ -34,6 +34,7 @@ from quorate.server.configuration import EngineName, check_grace, check_partitio
 from quorate.server.data_directory import new_id
 from quorate.server.founding import HTTP_OFFSET
 from quorate.server.listeners import bind
+from quorate.server.newer_data import refuse_newer
 from quorate.server.worker_directory import WORKERS_FILE
 
 NODES_DEFAULT = 3
@@ -92,6 +93,7 @@ def plan_cluster(
 
     Raises `StartupError` if the options disagree with the cluster that is there, or a new one's ports are in use.
     """
+    refuse_newer(path)
     if (path / "identity.json").exists():
         raise StartupError(f"{path} is the data directory of one node; start it with: quorate start --data {path}")
     if (path / WORKERS_FILE).exists():

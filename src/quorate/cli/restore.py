@@ -27,6 +27,7 @@ from quorate.cli.retry import Patience
 from quorate.cli.tables import progress_bar, show_document, show_line
 from quorate.client.protocol import Command, Safety, encode
 from quorate.core.errors import CallerError, Unavailable
+from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.core.limits import (
     COMMAND_BYTES_MAX,
@@ -131,6 +132,8 @@ def _begin(backup: Backup, bucket: bytes, node: str, password: str | None) -> bo
     epoch = max(part.epochs for part in backup.parts.values())
     with Link(node, password) as link:
         members = link.document("KV.RING")["members"]
+        if backup.feature_level > FEATURE_LEVEL_MIN:
+            _check_level(backup, link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
     empty = True
     for member in members:
         try:
@@ -141,6 +144,14 @@ def _begin(backup: Backup, bucket: bytes, node: str, password: str | None) -> bo
             raise Unavailable(f"{member['name']}: {error}. {advice}") from None
         empty = empty and answer["empty"]
     return empty
+
+
+def _check_level(backup: Backup, level: int) -> None:
+    if level < backup.feature_level:
+        raise CallerError(
+            f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has level {level}. "
+            "Upgrade all nodes, then run `quorate level raise`"
+        )
 
 
 class _Loader:

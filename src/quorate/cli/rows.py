@@ -21,7 +21,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from quorate.cli.export_format import JSON_TYPE, Value, read_line
+from quorate.cli.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_key
 from quorate.core.limits import RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
@@ -56,10 +56,11 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
 def open_rows(path: Path, file: BinaryIO, key_field: str | None) -> Rows:
     """A reader for `file` at `path`: an export, or CSV (by its name) or JSON Lines whose keys are in `key_field`.
 
-    Raises `CallerError` if it is neither.
+    Raises `CallerError` if it is neither, `NewerFormat` if a newer version has exported it.
     """
     if key_field in (None, "key"):  # An export has its keys there, so `--key key` is right for it, too.
         rows = ExportRows(file)
+        refuse_newer_export(path, rows.first_line())
         if not isinstance(next(iter(rows), None), Rejected):
             rows.seek(0, 0)
             return rows
@@ -129,9 +130,25 @@ class ExportRows(_LineRows):
     """What `quorate export` wrote."""
 
     bytes_max = EXPORT_ROW_BYTES_MAX
+    bucket_ttl = False
+    """True if values without an expiry get the bucket's `ttl`, false if they never expire."""
+
+    def first_line(self) -> bytes:
+        line = self._next_line()
+        self.seek(0, 0)
+        return line
+
+    def has_lifetimes(self) -> bool:
+        """False if the export may be of format 1, which had none. Reads until a line tells, then rewinds."""
+        found = any(map(shows_lifetimes, iter(self._next_line, b"")))
+        self.seek(0, 0)
+        return found
 
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
-        return read_line(text)
+        key, values = read_line(text)
+        if self.bucket_ttl:
+            values = [value if value.expires_ms else Value(value.data, value.content_type) for value in values]
+        return key, values
 
 
 class JsonRows(_LineRows):

@@ -16,17 +16,21 @@ import click
 
 from quorate.cli.cluster_access import BucketSink, ClusterAccess
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.export_format import marked
 from quorate.cli.exporter import Exporter
 from quorate.cli.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
-from quorate.cli.journal import Journal, Progress, fingerprint
+from quorate.cli.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
 from quorate.cli.options import bucket_bytes, node_options
 from quorate.cli.retry import PATIENCE_S_DEFAULT, Patience
-from quorate.cli.rows import open_rows
+from quorate.cli.rows import ExportRows, open_rows
 from quorate.cli.tables import progress_bar
 from quorate.core.errors import CallerError, Unavailable
 from quorate.server.documents import reason
 
 REJECTS_SHOWN_MAX = 10
+_NO_LIFETIMES = (
+    "has no lifetimes, so its values get the bucket's ttl, if it has one. --no-bucket-ttl keeps them forever"
+)
 
 concurrency_option = click.option(
     "--batch", "concurrency", type=click.IntRange(1, CONCURRENCY_MAX), default=CONCURRENCY_DEFAULT, show_default=True,
@@ -47,6 +51,11 @@ patience_option = click.option(
 @click.argument("bucket")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
+@click.option(
+    "--bucket-ttl/--no-bucket-ttl", default=None,
+    help="Give exported values without a lifetime the bucket's ttl.  [default: only if the export has no lifetimes, "
+    "like those of the first release]",
+)  # fmt: skip
 @concurrency_option
 @patience_option
 @click.option("--restart", is_flag=True, help="Start from the beginning, even if an earlier import was interrupted.")
@@ -63,6 +72,7 @@ def import_command(
     bucket: str,
     file: Path,
     key_field: str | None,
+    bucket_ttl: bool | None,
     concurrency: int,
     patience_s: float,
     restart: bool,
@@ -87,10 +97,14 @@ def import_command(
 
     async def run(source: BinaryIO) -> Progress:
         rows = open_rows(file, source, key_field)
+        if isinstance(rows, ExportRows):
+            rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
+            if rows.bucket_ttl and bucket_ttl is None:
+                click.echo(f"{file} {_NO_LIFETIMES}", err=True)
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
             wanted.cluster_id = access.cluster_id
-            journal = Journal.open(journal_path, rejects_path, wanted, restart)
+            journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint_of_format_1(source))
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
             with _bar(length) as on_progress, _reporting(journal.progress):
@@ -157,7 +171,7 @@ async def _export(
 
     async with ClusterAccess(node, password, patience.attempt_ms) as access:
         async for line in Exporter(access.bucket(name), patience, concurrency, on_page).lines():
-            out.write(line)
+            out.write(marked(line))
             count += 1
     if terminal:
         click.echo("\r", nl=False, err=True)

@@ -50,6 +50,7 @@ from quorate.server.founding import (
     refuse_used,
 )
 from quorate.server.listeners import bind
+from quorate.server.newer_data import refuse_newer
 from quorate.server.own_entry import settle_addresses
 from quorate.server.private_files import keep_private
 from quorate.server.worker_directory import HostFile, read_host_file, write_host_file
@@ -75,6 +76,7 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
     if not configuration.data:
         raise StartupError("a host with workers needs a data directory. Add --data DIR")
     keep_private()
+    refuse_newer(Path(configuration.data))
     directory = DataDirectory.open(Path(configuration.data))
     try:
         host = WorkerHost(directory, configuration, config_path, flags)

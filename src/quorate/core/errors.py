@@ -92,3 +92,14 @@ class DamagedRecord(StorageError):
 
 class StartupError(QuorateError):
     """A node cannot start; the message names the cause and the next step."""
+
+
+class NewerFormat(StartupError):
+    """A newer version has written a file or directory. It must not be changed, skipped, or treated as damaged."""
+
+    def __init__(self, path: object, evidence: str) -> None:
+        super().__init__(path, evidence)
+
+    def __str__(self) -> str:
+        path, evidence = self.args
+        return f"{path} was written by a newer version of Quorate: {evidence}. Use that version, or a later one"

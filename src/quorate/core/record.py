@@ -6,7 +6,8 @@ siblings has been overwritten. Records are immutable values; `quorate.core.causa
 
 Invariants (`decode_record` refuses what breaks the first, `check` asserts them all):
 - siblings have an actor each, and are in the order of their dots. A sibling is the last event of its actor that the
-  clock covers, unless there are cells, or were;
+  clock covers, unless there are cells, or were. Siblings from data format 1 may share an actor, except in the encoding
+  (`old_formats.aliases`);
 - an event's HLC time is greater than that of every event in its causal past, so last-write-wins never contradicts
   causality, and its merge is associative;
 - the encoding is canonical: equal records have equal bytes, so a hash of the bytes is the record's digest.
@@ -19,6 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.core.errors import PeerError
+from quorate.core.old_formats.aliases import alias_of, aliased, restore_actors
 from quorate.core.record_types import (
     EMPTY_CONTEXT,
     KIND_MAX,
@@ -65,7 +67,10 @@ def encode_record(record: Record) -> bytes:
     """The canonical bytes of a record: its clock goes in the order of the actors."""
     clock = record.clock
     if not in_order(clock):
-        record = Record(dict(sorted(clock.items())), record.siblings, record.cells)
+        clock = dict(sorted(clock.items()))
+    siblings = aliased(clock, record.siblings)
+    if clock is not record.clock or siblings is not record.siblings:
+        record = Record(clock, siblings, record.cells)
     return _encode(record)
 
 
@@ -86,6 +91,7 @@ def decode_record(body: bytes) -> Record:
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
     refuse_contradictions(record)
+    restore_actors(record)
     return record
 
 
@@ -128,6 +134,7 @@ def check(record: Record) -> None:
     assert dots == sorted(set(dots)), "siblings are ordered by dot, each dot once"
     for actor, counter in dots:
         assert 1 <= counter <= record.clock.get(actor, 0), "the clock covers each sibling"
-        assert record.cells or counter == record.clock[actor], "a sibling is the last event of its actor"
+        is_last = counter == record.clock[actor] or alias_of(actor, counter) in record.clock
+        assert record.cells or is_last, "a sibling is the last event of its actor"
     assert _are_in_order(record.cells, record.clock), "cells are ordered by name and dot, and the clock covers them"
     assert all(counter >= 1 for counter in record.clock.values())

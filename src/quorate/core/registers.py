@@ -37,6 +37,7 @@ from quorate.core.causality.actor import member_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import descends
 from quorate.core.errors import PeerError
+from quorate.core.old_formats.aliases import aliased, restore_actors
 from quorate.core.record import (
     Actor,
     Record,
@@ -62,7 +63,7 @@ def encode_register(
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
-    return _encode(Register(clock, record.siblings, record.cells, ballot, operations, refused))
+    return _encode(Register(clock, aliased(clock, record.siblings), record.cells, ballot, operations, refused))
 
 
 def shortened(record: Record) -> Record:
@@ -94,6 +95,7 @@ def decode_register(body: bytes) -> Register:
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
     refuse_contradictions(register)
+    restore_actors(register)
     return register
 
 

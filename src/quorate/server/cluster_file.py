@@ -28,13 +28,14 @@ from quorate.core.errors import CallerError, PeerError, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.old_formats.ring import converted_ring, founding_ring
 from quorate.core.ring.create import create_ring
 from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
 from quorate.core.ring.ring import Member, Ring
 from quorate.core.ring.secrets import ClusterSecret, newest
 from quorate.core.ring.succession import hosts_of
 from quorate.core.ring.transition import staged
-from quorate.server.configuration import EngineName
+from quorate.server.configuration import EngineName, decode_secret
 from quorate.server.documents import read_as, reason, write_document
 
 SECRET_BYTES = 32
@@ -185,16 +186,45 @@ def keep_secret(path: Path, newer: ClusterFile) -> None:
     cluster = read_cluster_file(path)
     if cluster is not None and cluster.membership_key != newer.membership_key:
         changes = {"secret": newer.secret, "membership_key": newer.membership_key}
+        if cluster.decided:
+            value, pair = cluster.founding(), ClusterSecret(newer.secret, newer.membership_key)
+            value = to_value(msgspec.structs.replace(of_value(value), secrets=[pair]), value.forced)
+            changes["decided"] = msgspec.msgpack.encode(value).hex()
         write_cluster_file(path, msgspec.structs.replace(cluster, **changes))
 
 
-def read_cluster_file(path: Path) -> ClusterFile | None:
-    """The cluster file at `path`, None if there is none; raises `StartupError` if it is damaged."""
-    remedy = "restore it from a copy: every node keeps one in its data directory"
-    cluster = read_as(path, ClusterFile, "the cluster file", remedy)
+def is_old_file(path: Path) -> bool:
+    """True if the cluster file at `path` has data format 1. Raises `StartupError` if it is damaged."""
+    cluster = _read(path)
+    return cluster is not None and not cluster.membership_key
+
+
+def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
+    """The cluster file at `path`, None if there is none; raises `StartupError` if it is damaged.
+
+    A file of data format 1 is converted in memory. In that format, the `secret` of the configuration overruled its own.
+    """
+    cluster = _read(path)
     if cluster is None:
         return None
     # A copy made by hand may have lost its mode; the secrets in it have not become public by that.
     if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
         path.chmod(_PRIVATE)
-    return cluster
+    return cluster if cluster.membership_key else _converted(path, cluster, decode_secret(secret or cluster.secret))
+
+
+def _read(path: Path) -> ClusterFile | None:
+    remedy = "restore it from a copy: every node keeps one in its data directory"
+    return read_as(path, ClusterFile, "the cluster file", remedy)
+
+
+def _converted(path: Path, old: ClusterFile, secret: bytes) -> ClusterFile:
+    try:
+        if old.decided:
+            value = converted_ring(_decode(bytes.fromhex(old.decided)), secret)
+        else:
+            value = founding_ring(old.ring, secret)
+        cluster = joined_cluster(old.password, old.engine, value, old.grace_s)
+    except (ValueError, RecursionError, PeerError) as error:
+        raise StartupError(f"the ring in the cluster file {path} cannot be used: {error}") from None
+    return msgspec.structs.replace(cluster, addresses=old.addresses)

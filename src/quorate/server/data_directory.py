@@ -23,6 +23,7 @@ import fcntl
 import os
 import time
 import uuid
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -90,11 +91,14 @@ class DataDirectory:
         """Was it made by starting a node? Else it may be where a volume belongs that is not mounted."""
 
     @classmethod
-    def open(cls, path: Path, lock_wait_ms: int = LOCK_WAIT_MS) -> DataDirectory:
+    def open(
+        cls, path: Path, lock_wait_ms: int = LOCK_WAIT_MS, prepare: Callable[[DataDirectory], None] | None = None
+    ) -> DataDirectory:
         """Create the directory if there is none, check that it can be written, and lock it.
 
         Raises `StartupError` if it is not a directory, cannot be written, or is in use. Waits up to `lock_wait_ms`
         for a previous owner that is just going away: a killed process holds its lock until its memory is returned.
+        `prepare` runs under the lock before anything is written, so if it refuses, the directory is unchanged.
         """
         made = not path.exists()
         try:
@@ -105,6 +109,8 @@ class DataDirectory:
         try:
             _acquire(lock, path, lock_wait_ms)
             made = made or _MADE in os.pread(lock, 64, 0)
+            if prepare is not None:
+                prepare(cls(path, -1, made))
             os.ftruncate(lock, 0)
             os.pwrite(lock, b"%d\n%b" % (os.getpid(), _MADE if made else b""), 0)
             sync_file(lock)

@@ -26,7 +26,10 @@ from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.node.ring.keeper import LEDGER_KEY
 from quorate.node.storage.documents import load, sealed
 from quorate.server.cluster_file import ClusterFile, read_cluster_file, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.data_directory import DataDirectory, Identity
+from quorate.server.newer_data import refuse_newer
+from quorate.server.upgrading import upgrade_directory
 
 _ID_DIGITS = 32
 
@@ -39,7 +42,8 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
     """
     if not (path / "identity.json").exists():
         raise StartupError(f"{path} holds no node: name the data directory of a copied node")
-    directory = DataDirectory.open(path)
+    refuse_newer(path)
+    directory = DataDirectory.open(path, prepare=_upgrade)
     try:
         identity, cluster = directory.identity(), read_cluster_file(directory.cluster_path)
         assert identity is not None
@@ -58,6 +62,11 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         return identity
     finally:
         directory.close()
+
+
+def _upgrade(directory: DataDirectory) -> None:
+    """The originals of a copy may still run an earlier release."""
+    upgrade_directory(NodeConfiguration(data=str(directory.path)), directory, ask_peers=False)
 
 
 def _converted(cluster: ClusterFile, origin: str, cluster_id: str, peers: Mapping[str, str]) -> ClusterFile:

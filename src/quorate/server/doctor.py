@@ -25,8 +25,10 @@ from quorate.server.host_checks import Finding, check_disk, check_memory, check_
 from quorate.server.joining import prepare
 from quorate.server.listeners import bind
 from quorate.server.network_checks import PEERS_MAX, ask_peers, check_clock, check_names, check_peers, resolve
+from quorate.server.newer_data import refuse_newer
 from quorate.server.own_entry import settle_addresses
 from quorate.server.peer_certificate import peer_tls
+from quorate.server.upgrading import check_upgrade, needs_upgrade
 from quorate.server.worker_directory import read_host_file
 
 
@@ -90,6 +92,7 @@ def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, 
 
 def _prospect(configuration: NodeConfiguration) -> _Prospect:
     """Raises `StartupError`, as a start would."""
+    refuse_newer(Path(configuration.data))
     directory, holder = DataDirectory.look(Path(configuration.data))
     refuse_retired(directory.path)
     is_new = directory.identity() is None
@@ -109,7 +112,10 @@ def _prospect(configuration: NodeConfiguration) -> _Prospect:
     others = [member.peer_address for member in standing.cluster.ring.members if member.number != own.number]
     if holder:
         return _Prospect(f"{own.name} runs as process {holder}", {}, told, cluster_id, others)
-    if not standing.is_new:
+    if needs_upgrade(directory):
+        check_upgrade(configuration, directory)
+        text = f"{own.name} upgrades its directory from data format 1, and resumes in cluster {cluster_id}"
+    elif not standing.is_new:
         text = f"{own.name} resumes in cluster {cluster_id}"
     elif standing.newborn:
         text, cluster_id = f"{own.name} starts a new cluster", ""

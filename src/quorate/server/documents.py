@@ -20,7 +20,7 @@ import msgspec
 from xxhash import xxh3_64_hexdigest
 
 from quorate.adapters.storage.files import replace_file
-from quorate.core.errors import StartupError
+from quorate.core.errors import NewerFormat, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
@@ -73,10 +73,7 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
     del document[_CHECKSUM]
     found = document.pop("format", None)
     if found not in range(FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX + 1):
-        raise StartupError(
-            f"{path} was written by a newer version of Quorate: it has format {found!r}, and this version reads "
-            f"formats up to {FEATURE_LEVEL_MAX}. Use the version that wrote it, or a later one"
-        )
+        raise NewerFormat(path, f"it has format {found!r}, and this version reads formats up to {FEATURE_LEVEL_MAX}")
     return document
 
 

@@ -146,7 +146,7 @@ def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
     """The cluster file that the configuration names, if it names one; raises `StartupError` if it is not there."""
     if not configuration.cluster:
         return None
-    cluster = read_cluster_file(Path(configuration.cluster))
+    cluster = read_cluster_file(Path(configuration.cluster), configuration.secret)
     if cluster is None:
         raise StartupError(
             f"cluster file {configuration.cluster} not found. `quorate up` creates one in its --data directory"

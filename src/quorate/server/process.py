@@ -58,6 +58,7 @@ from quorate.server.listeners import BACKLOG, bind
 from quorate.server.logins import make_logins
 from quorate.server.loop_lag import LoopLag
 from quorate.server.memory import cache_bytes
+from quorate.server.newer_data import refuse_newer
 from quorate.server.output import EventWriter, log_name, set_up_logging
 from quorate.server.own_entry import settle_addresses
 from quorate.server.peer_certificate import peer_tls, renewing
@@ -66,6 +67,7 @@ from quorate.server.reloading import Reloading
 from quorate.server.ring_copy import RingCopy
 from quorate.server.stopping import unless_stopped, watch_stop
 from quorate.server.supervision import Supervision
+from quorate.server.upgrading import upgrade_directory
 from quorate.server.watched_node import WatchedNode
 
 FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
@@ -93,7 +95,14 @@ def run_node(
     if not configuration.data:
         raise StartupError("a node needs a data directory. Add --data DIR")
     keep_private()
-    directory = DataDirectory.open(Path(configuration.data))
+    refuse_newer(Path(configuration.data))
+
+    def upgrade(locked: DataDirectory) -> None:
+        if (identity := locked.identity()) is not None:
+            _log_as(configuration, identity.name, attached)
+        upgrade_directory(configuration, locked)
+
+    directory = DataDirectory.open(Path(configuration.data), prepare=upgrade)
     try:
         refuse_retired(directory.path)
         is_new = directory.identity() is None

@@ -19,14 +19,16 @@ Invariants:
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 import xxhash
 
 from quorate.adapters.storage.files import replace_file
+from quorate.core.errors import NewerFormat
 from quorate.core.ports import Witness
 
+DATA_FORMAT: Final = 2
 MARKER_NAME: Final = "engine.state"
 MARKER_BYTES_MAX: Final = 4096
 
@@ -45,11 +47,20 @@ class Marker(msgspec.Struct, frozen=True):
     """Writes may be missing, and nobody has acted on that yet."""
     witness: Witness = Witness.AGREES
     """What the machine's memory said, and nobody has acted on yet."""
-    format: int = 2
+    format: int = DATA_FORMAT
 
 
 def read_marker(directory: Path) -> Marker | None:
-    """The marker in `directory`; None if there is none, or none to be believed. Raises `OSError` if unreadable."""
+    """The marker in `directory`; None if it is missing, damaged, or of another format. Raises `OSError`."""
+    try:
+        marker = msgspec.convert(read_marker_fields(directory), Marker)
+    except msgspec.ValidationError:
+        return None
+    return marker if marker.format == DATA_FORMAT else None
+
+
+def read_marker_fields(directory: Path) -> dict[str, Any] | None:
+    """The fields of a marker of any format; None if it is missing or damaged. Raises `OSError`."""
     try:
         with (directory / MARKER_NAME).open("rb") as file:
             content = file.read(MARKER_BYTES_MAX + 1)
@@ -59,10 +70,16 @@ def read_marker(directory: Path) -> Marker | None:
     if not separator or checksum != _checksum_line(body):
         return None
     try:
-        marker = msgspec.json.decode(body, type=Marker)
+        return msgspec.json.decode(body, type=dict[str, Any])
     except msgspec.DecodeError:
         return None
-    return marker if marker.format == 2 else None
+
+
+def refuse_newer_marker(directory: Path) -> None:
+    """Raise `NewerFormat` if the store in `directory` has a later data format. Raises `OSError`."""
+    found = (read_marker_fields(directory) or {}).get("format")
+    if isinstance(found, int) and found > DATA_FORMAT:
+        raise NewerFormat(directory, f"it has data format {found}, and this version reads formats up to {DATA_FORMAT}")
 
 
 def write_marker(directory: Path, marker: Marker) -> None:

@@ -30,17 +30,23 @@ _REUSED_TYPES: Final = frozenset({5, 6, 7, 8, 11, 131})
 _WHOLE_TYPE: Final = b"\x01"
 
 
-def disarm(log: Path) -> list[int]:
-    """Overwrite the types in `log` that RocksDB's reader does not get over.
-
-    Returns the offsets of the records concerned, empty if there is none; raises `OSError`.
-    """
+def blocking_records(log: Path) -> list[int]:
+    """The offsets of the records in `log` at which RocksDB's reader would hang. Raises `OSError`."""
     found = []
     with log.open("rb") as file:
         start = 0
         while block := file.read(_BLOCK_BYTES):
             found += [start + at for at in _headers(block) if block[at + _TYPE_AT] in _REUSED_TYPES]
             start += len(block)
+    return found
+
+
+def disarm(log: Path) -> list[int]:
+    """Overwrite the types in `log` that RocksDB's reader does not get over.
+
+    Returns the offsets of the records concerned, empty if there is none; raises `OSError`.
+    """
+    found = blocking_records(log)
     if found:
         with log.open("r+b") as file:
             for at in found:

@@ -16,8 +16,10 @@ from typing import Final
 from rocksdict import AccessType, Cache, Rdict
 
 from quorate.adapters.storage.failures import read_error
+from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
+    SALVAGING_RECOVERY,
     STRICT_RECOVERY,
     database_options,
     family_options,
@@ -35,13 +37,19 @@ SETTINGS_NAME: Final = "rocksdict-config.json"
 
 
 class Snapshot:
-    """The store in `directory`. Raises `StorageError` if it cannot be read. Close it after use."""
+    """The store in `directory`. Raises `StorageError` if it cannot be read. Close it after use.
 
-    def __init__(self, directory: Path) -> None:
+    `of_node`: it is the store of a stopped node, whose log may be torn. It is read up to the damage, as a start does.
+    """
+
+    def __init__(self, directory: Path, of_node: bool = False) -> None:
         self._directory = directory
-        self._links = tempfile.TemporaryDirectory(prefix="quorate-")
+        try:
+            self._links = tempfile.TemporaryDirectory(prefix="quorate-")
+        except FileNotFoundError:  # A container may have no place for temporary files but its volume.
+            self._links = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
         cache = Cache(_CACHE_BYTES)
-        options = database_options(cache, _CACHE_BYTES, STRICT_RECOVERY)
+        options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY if of_node else STRICT_RECOVERY)
         options.set_max_open_files(_OPEN_FILES_MAX)
         families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}
         try:
@@ -73,5 +81,7 @@ def _link(directory: Path, links: Path) -> None:
     for file in directory.iterdir():
         if file.name == SETTINGS_NAME:
             shutil.copyfile(file, links / file.name)
+        elif (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
+            disarm(shutil.copyfile(file, links / file.name))
         else:
             (links / file.name).symlink_to(file.absolute())

@@ -98,7 +98,8 @@ class TlsListener:
         except ssl.SSLError as error:
             if self._strangers.first(remote, str(error.reason)):
                 log.warning(
-                    "no TLS handshake with %s: %s. Is something else than a Quorate node speaking to the peer port?",
+                    "no TLS handshake with %s: %s. It is either no Quorate node, or one of the first release (data "
+                    "format 1), which cannot work beside this one: stop it, and start it with this version",
                     *(remote, error.reason or error),
                 )
         except OSError:

@@ -26,6 +26,7 @@ from xxhash import xxh32_digest
 from quorate.core.causality.actor import epoch_of
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX
+from quorate.core.old_formats.events import is_format_1, renumbered_context
 from quorate.core.record import EMPTY_CONTEXT, Context, in_order
 
 _VERSION: Final = b"\x01"
@@ -73,7 +74,7 @@ def decode_context(token: str | bytes) -> Context:
     except (ValueError, RecursionError):  # Also what is nested too deeply, or holds no UTF-8.
         raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
     _check(context)
-    return context
+    return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
 def _check(context: Context) -> None:

@@ -27,6 +27,7 @@ from quorate.core.causality.hybrid_logical_clock import TIME_MAX
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
 from quorate.core.limits import ENDED_MAX
+from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
     EMPTY_CONTEXT,
     KIND_MAX,
@@ -257,10 +258,11 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             shown.append(sibling)
             continue
         before = end_of_block(sibling.counter) - BLOCK
-        if before:
+        clock.pop(alias_of(sibling.actor, sibling.counter), None)
+        if not before:
+            clock.pop(sibling.actor, None)
+        elif clock.get(sibling.actor, 0) > before:  # Siblings from data format 1 may share an actor.
             clock[sibling.actor] = before
-        else:
-            del clock[sibling.actor]
     if record.cells:
         clock = before_each(unseen_cells(record.cells, seen), clock)
     return Context(clock, context_of(record).time, key_hash, _ended_by(shown))
@@ -277,11 +279,15 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
     known.discard(0)
     attempts = {}
+    unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`old_formats.aliases`).
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (
             sibling.operation in known or clock.get(representative.actor, 0) >= representative.counter
         ):
-            attempts[sibling.actor] = sibling.counter
+            if sibling.actor not in unseen:
+                attempts[sibling.actor] = sibling.counter
+        elif clock.get(sibling.actor, 0) < sibling.counter:
+            unseen.append(sibling.actor)
     return Context({**clock, **attempts}, seen.time, seen.key_hash, seen.ended) if attempts else seen
 
 

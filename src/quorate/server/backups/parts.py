@@ -24,7 +24,8 @@ import msgspec
 from xxhash import xxh3_128
 
 from quorate.core.backups import ID_FORMAT
-from quorate.core.errors import CallerError, StartupError
+from quorate.core.errors import CallerError, NewerFormat, StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.limits import MIB
 from quorate.core.ring.coverage import uncovered_partitions
 from quorate.core.ring.metadata import ClusterMetadata
@@ -67,6 +68,8 @@ class Part(msgspec.Struct, frozen=True):
     epochs: int
     """Above all that the node has used (`core.causality.actor`)."""
     files: list[StoredFile]
+    feature_level: int = FEATURE_LEVEL_MIN
+    """The cluster's, after the copy was made. It is the file's format, so older programs refuse the part."""
 
     @property
     def size_bytes(self) -> int:
@@ -92,6 +95,11 @@ class Backup(msgspec.Struct):
         """The part that knows the latest ring."""
         assert self.parts, "only a backup with parts has one"
         return max(self.parts.values(), key=lambda part: (part.cluster().ring.version, part.node))
+
+    @property
+    def feature_level(self) -> int:
+        """The level that a cluster needs to take in these records."""
+        return max((part.feature_level for part in self.parts.values()), default=FEATURE_LEVEL_MIN)
 
     @property
     def missing(self) -> list[str]:
@@ -152,12 +160,14 @@ def read_part(directory: Path) -> Part | None:
 
 
 def read_backup(folder: Path, backup_id: str) -> Backup:
-    """The backup `backup_id` in `folder`, without a look at its data."""
+    """The backup `backup_id` in `folder`, without a look at its data. Raises `NewerFormat` if any part has one."""
     backup = Backup(backup_id, folder / backup_id, {}, {})
     with contextlib.suppress(FileNotFoundError):  # Another node is just removing it.
         for directory in sorted(backup.path.iterdir()):
             try:
                 part = read_part(directory)
+            except NewerFormat:
+                raise
             except StartupError as error:
                 backup.problems[directory.name] = str(error)
             else:
@@ -182,9 +192,15 @@ def chosen_backup(folder: Path, backup_id: str | None) -> Backup:
 
 
 def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None) -> None:
-    """Read all files of all parts, and exclude the parts that are damaged. `on_bytes` is called for each piece read."""
+    """Read all files of all parts, and exclude the parts that are damaged. `on_bytes` is called for each piece read.
+
+    Raises `NewerFormat` if a part has data that this version would leave out.
+    """
+    from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415 - loads RocksDB
+
     for node, part in list(backup.parts.items()):
         store = backup.path / folder_of(node) / STORE_NAME
+        refuse_unknown_families(store)
         for file in part.files:
             problem = _problem(store / file.name, file, on_bytes)
             if problem:

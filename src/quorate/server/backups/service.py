@@ -159,6 +159,7 @@ class BackupService:
                 receives_hints=written.receives_hints,
                 epochs=node.storage.epochs.reserved,  # Now, after the copy was made: it is above all that is in there.
                 files=files,
+                feature_level=node.view.metadata.level,
             )
 
         return describe

@@ -152,7 +152,8 @@ class PartWriter:
         self._progress.total_bytes = sum((copy / name).stat().st_size for name in names)
         files = [self._take_in_file(copy / name, earlier) for name in names]
         sync_directory(self._part / STORE_NAME)
-        write_document(self._part / PART_NAME, self._describe(files))
+        part = self._describe(files)
+        write_document(self._part / PART_NAME, part, part.feature_level)
         sync_directory(self._part.parent)
         sync_directory(self._folder)
 

@@ -1,0 +1,44 @@
+"""Actors and event numbers of data format 1, renumbered for format 2.
+
+Format 1 numbered an actor's events 1, 2, 3. Now each put takes a block of numbers, and a context that covers one number
+covers its block, so an old context would replace siblings that its writer has not seen. Each old event gets a block.
+
+Format 1 also derived epochs from the clock at a higher rate, which puts them about two months ahead of today's. They
+are moved back, because a member's later epochs must be higher, even if it has lost its disk.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.causality.actor import epoch_of
+from quorate.core.causality.version_vectors import BLOCK
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.record_types import Context, VersionVector
+
+_EPOCHS_BACK: Final = 1 << 44
+"""About four years."""
+_TWO_FIELDS: Final = 0x92
+"""The first byte of a msgpack array of two elements."""
+
+
+def is_format_1(encoded: bytes) -> bool:
+    """True for a record or context of format 1. Both had two fields, and have more now."""
+    return len(encoded) > 0 and encoded[0] == _TWO_FIELDS
+
+
+def renumbered_actor(actor: int) -> int:
+    return actor - _EPOCHS_BACK if epoch_of(actor) >= _EPOCHS_BACK else actor
+
+
+def renumbered_counter(counter: int) -> int:
+    """The first number of the event's block. Only a made-up context can reach the limit."""
+    return min((counter - 1) * BLOCK, COUNT_MAX - BLOCK) + 1
+
+
+def renumbered_clock(clock: VersionVector) -> VersionVector:
+    return {renumbered_actor(actor): renumbered_counter(counter) for actor, counter in clock.items()}
+
+
+def renumbered_context(context: Context) -> Context:
+    return Context(renumbered_clock(context.clock), context.time)

@@ -1,0 +1,69 @@
+"""Records, hints and storage keys of data format 1."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+import xxhash
+
+from quorate.core.hints import Hint
+from quorate.core.keyspace import DEFAULT_BUCKET, canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.core.old_formats.aliases import alias_of
+from quorate.core.old_formats.events import is_format_1, renumbered_actor, renumbered_clock, renumbered_counter
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.record import Record, Sibling, decode_record, encode_record
+from quorate.core.ring.ring import Ring
+
+_CHECK_BYTES: Final = 8
+
+_OldSibling = tuple[int, int, int, bytes, str, int, int, int]
+"""Actor, counter, time, value, content type, kind, expiry, operation."""
+_decode_record: Final = msgspec.msgpack.Decoder(tuple[dict[int, int], list[_OldSibling]]).decode
+_decode_hint: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes]).decode
+"""Time of creation, flags, marker, record."""
+
+
+def converted_record(body: bytes) -> bytes | None:
+    """The record of format 1 in `body`, in format 2. None if `body` holds anything else."""
+    if not is_format_1(body):
+        return None
+    try:
+        old_clock, old_siblings = _decode_record(body)
+        clock, siblings = renumbered_clock(old_clock), []
+        for old_actor, old_counter, old_time, value, content_type, kind, old_expiry_ms, operation in old_siblings:
+            actor, counter = renumbered_actor(old_actor), renumbered_counter(old_counter)
+            time, expiry_ms = min(old_time, COUNT_MAX), min(old_expiry_ms, COUNT_MAX)
+            siblings.append(Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation))
+            if counter < clock.get(actor, 0):
+                clock[alias_of(actor, counter)] = counter
+        converted = encode_record(Record(clock, sorted(siblings, key=lambda sibling: sibling.dot)))
+        decode_record(converted)
+    except (ValueError, RecursionError):
+        return None
+    return converted
+
+
+def converted_hint(stored_key: bytes, stored: bytes) -> Hint | None:
+    """The hint of format 1 in `stored`, in format 2. None if it is damaged, or converted already."""
+    encoded = stored[_CHECK_BYTES:]
+    if xxhash.xxh3_64_digest(encoded, xxhash.xxh3_64_intdigest(stored_key)) != stored[:_CHECK_BYTES]:
+        return None
+    try:
+        _, flags, _, old_body = _decode_hint(encoded)
+    except (ValueError, RecursionError):
+        return None
+    body = converted_record(old_body)
+    return None if body is None else Hint(flags, 0, body)
+
+
+def converted_key(stored_key: bytes, ring: Ring) -> bytes:
+    """The storage key in format 2.
+
+    In format 1, every key of the default bucket that contains a colon had `default:` in front of its Redis name. Now
+    `:1:cache` and `default:x` are names by themselves, and the name decides the partition.
+    """
+    _, bucket, key = split_storage_key(stored_key)
+    if bucket != DEFAULT_BUCKET or b":" not in key:
+        return stored_key
+    return storage_key(ring.partition_of_slot(slot_of_name(canonical_name(bucket, key))), bucket, key)

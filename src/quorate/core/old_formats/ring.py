@@ -1,0 +1,108 @@
+"""The ring of data format 1, and the votes on its successor.
+
+Nodes identify a ring by the digest of its bytes, and each node converts its own copy. The result is therefore built
+from plain dictionaries: it must not change when today's types get new fields.
+
+Format 1 had no membership key, and the cluster secret alone made a node a member. The key is derived from that secret,
+the only one that all nodes share. This gives the secret no power that it did not have, and the first
+`quorate secret rotate` replaces both with random ones.
+"""
+
+from __future__ import annotations
+
+import hmac
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.core.buckets import majority
+from quorate.core.errors import PeerError
+from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.membership.ring_ledger import LedgerState
+from quorate.core.ring.metadata import of_value
+from quorate.core.ring.ring import Ring
+
+_UNSET = {"conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
+"""The defaults of format 1, which no command could change."""
+_MEMBER_FIELDS = ("number", "id", "name", "host", "zone", "weight", "peer_address", "client_address", "http_address")
+
+
+def is_format_1(value: RingValue) -> bool:
+    """True for a ring of format 1, which had the defaults of buckets beside their table."""
+    try:
+        return "defaults" in msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
+    except (ValueError, RecursionError):
+        return False
+
+
+def converted_ring(value: RingValue, secret: bytes) -> RingValue:
+    """`value` in format 2, for a cluster with this secret; unchanged if it is not of format 1. Raises `PeerError`."""
+    if not is_format_1(value):
+        return value
+    old = msgspec.msgpack.decode(value.body)
+    try:
+        copies = old["defaults"]["n"]
+        buckets = {name: _settings(properties, copies) for name, properties in old["buckets"].items()}
+        converted = replace(value, body=_body(old["ring"], copies, buckets, secret))
+    except (KeyError, TypeError, AttributeError) as error:
+        raise PeerError(f"a ring of data format 1 cannot be read: {error!r}") from error
+    of_value(converted)
+    return converted
+
+
+def founding_ring(ring: Ring, secret: bytes) -> RingValue:
+    """What `converted_ring` makes of a cluster's first ring, which cluster files of format 1 hold only in part.
+
+    Raises `PeerError`.
+    """
+    numbers = sorted(member.number for member in ring.members)
+    old = {
+        "cluster_id": ring.cluster_id,
+        "version": ring.version,
+        "members": [{name: getattr(member, name) for name in _MEMBER_FIELDS} for member in ring.members],
+        "owners": ring.owners,
+        "transition": None,
+        "departed": [],
+        "last_number": numbers[-1],
+    }
+    value = RingValue(ring.cluster_id, 0, ring.version, tuple(numbers), _body(old, min(3, len(numbers)), {}, secret))
+    of_value(value)
+    return value
+
+
+def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
+    """`state` in format 2. Its vote is kept, because that ring may have been decided. Raises `PeerError`."""
+    accepted = state.accepted
+    if accepted is not None:
+        accepted = replace(accepted, value=converted_ring(accepted.value, secret))
+    return replace(state, ring=converted_ring(state.ring, secret), accepted=accepted)
+
+
+def _body(ring: dict[str, Any], copies: int, buckets: dict[bytes, dict[str, Any]], secret: bytes) -> bytes:
+    key = hmac.digest(secret, f"quorate membership key of {ring['cluster_id']}".encode(), "sha256")
+    return msgspec.msgpack.encode(
+        {
+            "ring": ring,
+            "buckets": {"copies": copies, "buckets": {name: found for name, found in buckets.items() if found}},
+            "secrets": [{"secret": _spelling(secret), "membership_key": key.hex()}],
+        }
+    )
+
+
+def _settings(properties: dict[str, Any], copies: int) -> dict[str, Any]:
+    """The properties that differ from the defaults. Format 1 did not record which ones an operator had set."""
+    quorum = majority(properties["n"])
+    implied = {"n": copies, "r": quorum, "w": quorum, **_UNSET}
+    return {name: properties[name] for name, default in implied.items() if properties[name] != default}
+
+
+def _spelling(secret: bytes) -> str:
+    """The secret as a configuration has it. Nodes may have spelled it differently, so the bytes decide."""
+    text = secret.decode(errors="replace")
+    try:
+        bytes.fromhex(text)
+    except ValueError:
+        if text.isprintable() and text.encode() == secret:
+            return text
+    return secret.hex()

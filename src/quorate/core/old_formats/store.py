@@ -1,0 +1,188 @@
+"""A store of data format 1, converted in place.
+
+The ring goes first, in one batch with the other documents: from then on the old release cannot start on the store.
+Records and hints follow in batches. The markers beside them are dropped, so no node continues as an old actor.
+Damaged records and hints stay as they are, and repair replaces them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.envelope import digest_of, pack, unpack
+from quorate.core.errors import DamagedRecord, PeerError
+from quorate.core.hints import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
+from quorate.core.keyspace import is_storage_key, split_storage_key
+from quorate.core.limits import MIB
+from quorate.core.membership.ring_ledger import LedgerState
+from quorate.core.old_formats.records import converted_hint, converted_key, converted_record
+from quorate.core.old_formats.ring import converted_ledger, is_format_1
+from quorate.core.ports import Engine, Space, WriteOperation
+from quorate.core.record import decode_record, encode_record
+from quorate.core.ring.joint import JointPlacements, scheme_of
+from quorate.core.ring.metadata import ClusterMetadata, of_value
+from quorate.core.tombstone_collection_stamps import make_stamp
+
+LEDGER_KEY: Final = b"ring"
+END: Final = b"\xff" * 4
+"""Above every key of every space."""
+BATCH_OPERATIONS_MAX: Final = 4096
+BATCH_BYTES_MAX: Final = 4 * MIB
+
+_KEPT: Final = (LEDGER_KEY, b"filling", b"filled")
+"""The documents that mean the same in both formats. Hash trees are rebuilt, and epochs begin anew."""
+_COLLECT_QUIET_MS: Final = 180_000
+"""In format 1, the time from the proof of a collection to the removal."""
+
+
+def ledger_of(stored: bytes | None, secret: bytes) -> LedgerState | None:
+    """The stored ledger in format 2; None if the store has none yet. Raises `PeerError` if it cannot be read."""
+    return None if stored is None else converted_ledger(_decoded_ledger(stored), secret)
+
+
+def convert_store(
+    engine: Engine, number: int, secret: bytes, grace_ms: int, on_batch: Callable[[int], None] = lambda count: None
+) -> None:
+    """Convert whatever is still in format 1 in the store of member `number`.
+
+    `on_batch` gets the number of records and hints converted so far. Raises `StorageError`, `PeerError`.
+    """
+    stored = engine.get(Space.META, LEDGER_KEY)
+    if stored is None:
+        return  # A node writes its ring before anything else.
+    old = _decoded_ledger(stored)
+    ledger = converted_ledger(old, secret)
+    metadata = of_value(ledger.ring)
+    if is_format_1(old.ring):
+        engine.write(list(_documents(engine, ledger, metadata, grace_ms)))
+    _Data(engine, number, metadata, on_batch).convert()
+
+
+def _sealed(document: bytes) -> bytes:
+    return xxh3_64_digest(document) + document
+
+
+def _opened(stored: bytes | None) -> bytes:
+    """The document behind its checksum; empty if it is missing or damaged."""
+    return stored[8:] if stored is not None and _sealed(stored[8:]) == stored else b""
+
+
+def _decoded_ledger(stored: bytes) -> LedgerState:
+    try:
+        return msgspec.msgpack.decode(_opened(stored), type=LedgerState)
+    except (ValueError, RecursionError) as error:
+        raise PeerError("the ring in the store is damaged") from error
+
+
+def _documents(
+    engine: Engine, ledger: LedgerState, metadata: ClusterMetadata, grace_ms: int
+) -> Iterator[WriteOperation]:
+    for key, _ in engine.scan(Space.META, b"", END):
+        if key not in _KEPT:
+            yield Space.META, key, None
+    yield Space.META, LEDGER_KEY, _sealed(msgspec.msgpack.encode(ledger))
+    if (generation := engine.get(Space.META, b"incarnation")) is not None:
+        yield Space.META, b"gossip_generation", generation
+    if stamps := _stamps(engine, metadata.ring.last_number, grace_ms):
+        document = _sealed(msgspec.msgpack.encode(stamps))
+        for partition in range(metadata.ring.partitions):
+            yield Space.META, b"stamps " + partition.to_bytes(2, "big"), document
+
+
+def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] | None:
+    """The collection stamps (confirmed, collected) that follow from the store's last sign of life and last collection.
+
+    Format 1 collected tombstones without asking fallbacks, and let hints expire after half of `grace` instead. So a
+    store that has been down for longer while others collected may hold values that were deleted. With these stamps it
+    finds that out from the others. If all nodes were down together, none has missed anything.
+    """
+    alive_ms, collected_ms = (
+        int.from_bytes(_opened(engine.get(Space.META, key)), "big") for key in (b"alive", b"collected")
+    )
+    alive_ms = max(alive_ms, collected_ms)
+    if not alive_ms:
+        return None
+    horizon_ms = collected_ms - _COLLECT_QUIET_MS - grace_ms
+    collected = make_stamp(last_number, horizon_ms) if horizon_ms > 0 else 0
+    return make_stamp(last_number, max(1, alive_ms - grace_ms // 2)), collected
+
+
+class _Data:
+    """Converts the records and hints of one store."""
+
+    def __init__(self, engine: Engine, number: int, metadata: ClusterMetadata, on_batch: Callable[[int], None]) -> None:
+        self._engine = engine
+        self._number = number
+        self._metadata = metadata
+        self._placements = JointPlacements(metadata.ring)
+        self._on_batch = on_batch
+        self._batch: list[WriteOperation] = []
+        self._batch_bytes = 0
+        self._count = 0
+
+    def convert(self) -> None:
+        for key, stored in self._engine.scan(Space.DATA, b"", END):
+            try:
+                body = converted_record(unpack(key, stored)[2])
+            except DamagedRecord:
+                continue
+            if body is not None and not self._moved((Space.DATA, key, None), key, body):
+                self._add(Space.DATA, key, pack(digest_of(key, body), 0, body))
+        for key, stored in self._engine.scan(Space.HINTS, b"", END):
+            hint = converted_hint(key, stored)
+            if hint is not None and not self._moved((Space.HINTS, key, None), split_hint_key(key)[1], hint.body):
+                self._add(Space.HINTS, key, pack_hint(key, hint))
+        self._flush()
+
+    def _add(self, space: Space, key: bytes, stored: bytes) -> None:
+        self._batch.append((space, key, stored))
+        self._batch_bytes += len(stored)
+        if len(self._batch) >= BATCH_OPERATIONS_MAX or self._batch_bytes >= BATCH_BYTES_MAX:
+            self._flush()
+
+    def _flush(self) -> None:
+        if self._batch:
+            self._engine.write(self._batch)
+            self._count += len(self._batch)
+            self._batch, self._batch_bytes = [], 0
+            self._on_batch(self._count)
+
+    def _moved(self, removal: WriteOperation, old_key: bytes, body: bytes) -> bool:
+        """Move the record if its key belongs to another partition now; false if it does not.
+
+        The new replicas may be other nodes. They get hints, which are delivered as soon as they connect.
+        """
+        ring = self._metadata.ring
+        key = converted_key(old_key, ring) if is_storage_key(old_key, ring.partitions) else old_key
+        if key == old_key:
+            return False
+        partition, bucket, _ = split_storage_key(key)
+        n = self._metadata.buckets.properties(bucket).n
+        batch = [removal]
+        for replica in self._placements.of(partition, scheme_of(n, n)).homes:
+            if replica == self._number:
+                merged = _merged(body, self._record_at(key))
+                batch.append((Space.DATA, key, pack(digest_of(key, merged), 0, merged)))
+            else:
+                at = hint_key(replica, key)
+                batch.append((Space.HINTS, at, pack_hint(at, Hint(0, 0, _merged(body, self._hint_at(at))))))
+        self._engine.write(batch)
+        self._count += 1
+        return True
+
+    def _record_at(self, key: bytes) -> bytes | None:
+        stored = self._engine.get(Space.DATA, key)
+        return None if stored is None else unpack(key, stored)[2]
+
+    def _hint_at(self, key: bytes) -> bytes | None:
+        stored = self._engine.get(Space.HINTS, key)
+        return None if stored is None else unpack_hint(key, stored).body
+
+
+def _merged(body: bytes, other: bytes | None) -> bytes:
+    return body if other is None else encode_record(sync(decode_record(body), decode_record(other)))

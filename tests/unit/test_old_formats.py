@@ -1,0 +1,195 @@
+"""Records, contexts, rings and exports of data format 1 mean the same after their conversion."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+from functools import reduce
+from itertools import combinations
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from quorate.cli.export_format import Value, marked, write_line
+from quorate.cli.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
+from quorate.cli.rows import open_rows
+from quorate.core.causality.actor import epoch_of, first_epoch, member_of
+from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.causality.dotted_version_vectors import context_after, context_of, sync, update
+from quorate.core.errors import NewerFormat
+from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.old_formats.records import converted_record
+from quorate.core.old_formats.ring import converted_ring, founding_ring
+from quorate.core.record import TOMBSTONE, VALUE, Record, check, decode_record, encode_record, refuse_contradictions
+from quorate.core.record_types import NO_BALLOT
+from quorate.core.registers import decode_register, encode_register
+from quorate.core.ring.metadata import of_value
+from quorate.core.ring.ring import Ring
+from quorate.server.configuration import decode_secret
+from quorate.server.documents import write_document
+from tests import format_1
+from tests.format_1 import A, B, context, record, sibling
+
+SECRET = bytes.fromhex(format_1.SECRET)
+NEW_ACTOR = 3 << 48 | 1
+LEFT, MIDDLE, RIGHT = (sibling(A, counter, value) for counter, value in ((2, b"left"), (3, b"middle"), (4, b"right")))
+THREE = record({A: 4}, LEFT, MIDDLE, RIGHT)
+HISTORY = [
+    ({A: 1}, [sibling(A, 1, b"base")]),
+    ({A: 2}, [LEFT]),
+    ({A: 3}, [LEFT, MIDDLE]),
+    ({A: 4}, [LEFT, MIDDLE, RIGHT]),
+    ({A: 2, B: 1}, [sibling(B, 1, b"over left")]),
+    ({A: 4, B: 2}, [sibling(B, 2, b"", TOMBSTONE)]),
+    ({A: 5}, [RIGHT, sibling(A, 5, b"over two")]),
+]
+"""States that replicas of one key can be in."""
+
+
+def converted(body):
+    return decode_record(converted_record(body))
+
+
+def values(found):
+    return sorted(one.value for one in found.siblings)
+
+
+def put(found, seen):
+    return update(found, seen, NEW_ACTOR, seen.time + 1, b"new", "", VALUE, 0, 0)
+
+
+@pytest.mark.parametrize("states", [*combinations(HISTORY, 2), *combinations(HISTORY, 3)])
+def test_replicas_that_convert_different_states_merge_as_they_would_have(states):
+    survivors = {
+        one[3]
+        for _, siblings in states
+        for one in siblings
+        if all(one in others or clock.get(one[0], 0) < one[1] for clock, others in states)
+    }
+    records = [converted(record(clock, *siblings)) for clock, siblings in states]
+    merged = reduce(lambda left, right: decode_record(encode_record(sync(left, right))), records)
+    check(merged)
+    assert values(merged) == sorted(survivors)
+    assert encode_record(merged) == encode_record(reduce(sync, reversed(records)))
+
+
+@pytest.mark.parametrize(("seen", "left"), [(1, 3), (2, 2), (3, 1), (4, 0)])
+def test_an_old_context_replaces_only_what_it_covered(seen, left):
+    after = put(converted(THREE), decode_context(context({A: seen})))
+    assert values(decode_record(encode_record(after))) == sorted([b"new", *[b"right", b"middle", b"left"][:left]])
+
+
+def test_a_new_context_is_not_renumbered():
+    found = converted(THREE)
+    assert values(put(found, decode_context(encode_context(context_of(found))))) == [b"new"]
+    assert decode_context(encode_context(context_of(found))) == context_of(found)
+
+
+def test_a_writer_is_not_credited_with_old_siblings_that_it_has_not_seen():
+    seen = decode_context(context({A: 1}))
+    first = put(converted(THREE), seen)
+    second = put(first, context_after(first, seen.clock, first.siblings[-1], 0))
+    assert values(second) == [b"left", b"middle", b"new", b"right"]
+
+
+def test_siblings_of_one_actor_are_encoded_as_quorate_0_1_requires():
+    found = converted(THREE)
+    for body in (encode_record(found), encode_register(found, NO_BALLOT)):
+        raw = msgspec.msgpack.decode(body, type=Record)
+        refuse_contradictions(raw)
+        assert len({one.actor for one in raw.siblings}) == 3
+        assert decode_register(body).siblings == found.siblings
+
+
+def test_lifetimes_and_tombstones_are_kept():
+    found = converted(record({A: 1, B: 1}, sibling(A, 1, b"v", expiry_ms=77), sibling(B, 1, b"", TOMBSTONE)))
+    assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
+
+
+def test_a_member_that_loses_its_disk_begins_above_its_old_epochs():
+    minted_ms = 1_577_836_800_000 + (format_1.EPOCH >> 17) * 1000
+    assert max(map(epoch_of, [one.actor for one in converted(THREE).siblings])) < first_epoch(minted_ms, 0)
+
+
+@pytest.mark.parametrize("body", [b"", b"\x92", b"\x92\x01\x02", record({A: 1}, LEFT), converted_record(THREE)])
+def test_only_records_of_format_1_are_converted(body):
+    assert converted_record(body) is None
+
+
+def ring_of(*arguments, secret=SECRET, **more):
+    return converted_ring(msgspec.convert(format_1.ring(*arguments, **more), RingValue), secret)
+
+
+@pytest.mark.parametrize("members", [1, 2, 3, 5])
+def test_the_cluster_file_and_the_store_give_the_same_first_ring(members):
+    from_file = founding_ring(msgspec.convert(format_1.plain_ring(members), Ring), SECRET)
+    assert from_file == ring_of(members, copies=min(3, members))
+
+
+def test_the_converted_ring_never_changes():
+    """Nodes may be upgraded by different releases, and identify the ring by this digest."""
+    value = ring_of(buckets={b"b": {"ttl": 5}})
+    assert value.id.digest == 6853099175971703856
+    assert converted_ring(value, b"another secret") == value
+
+
+@pytest.mark.parametrize("copies", [1, 3])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        {"n": 2, "r": 1, "w": 2},
+        {"r": 1, "w": 1},
+        {"conflicts": "lww", "ttl": 9, "durability": "fsync", "strict": True},
+    ],
+)
+def test_buckets_keep_their_properties(copies, changes):
+    table = of_value(ring_of(buckets={b"b": changes}, copies=copies)).buckets
+    defaults = {**format_1.DEFAULTS, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
+    assert msgspec.to_builtins(table.properties(b"other")) == defaults
+    assert msgspec.to_builtins(table.properties(b"b")) == {**defaults, **changes}
+
+
+@pytest.mark.parametrize("text", ["AB" * 16, "a text of sixteen bytes", (b"ab" * 16).hex()])
+def test_the_secret_is_kept_and_decides_the_membership_key(text):
+    (pair,) = of_value(ring_of(secret=decode_secret(text))).secrets
+    assert decode_secret(pair.secret) == decode_secret(text)
+    assert pair.membership_key != of_value(ring_of()).secrets[0].membership_key
+
+
+OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'
+
+
+@pytest.mark.parametrize(
+    ("other", "has_lifetimes"),
+    [
+        (b'{"key":"j","content_type":"application/json","value":{"a":[1,2]}}\n', False),
+        (b'{"key_base64":"/w==","siblings":[{"content_type":"a/b","value_base64":"/w=="}]}\r\n', False),
+        (marked(OLD_LINE), True),
+        (write_line(b"b", [Value(b"x", "text/plain", 0), Value(b"y", "text/plain", 1_000)]), True),
+        (write_line(b"b", [Value(b"x", "", 0)]), True),
+        (write_line(b"b", [Value(b'{"a": 1}', "application/json", 0)]), True),
+    ],
+)
+def test_only_an_export_that_may_be_of_format_1_gets_the_ttl_of_the_bucket(other, has_lifetimes):
+    rows = open_rows(Path("f"), io.BytesIO(OLD_LINE + other), None)
+    assert rows.has_lifetimes() == has_lifetimes
+    rows.bucket_ttl = not has_lifetimes
+    first, _ = rows
+    assert first.values == [Value(b"x", "text/plain", 0 if has_lifetimes else None)]
+
+
+@pytest.mark.parametrize("key_field", [None, "key"])
+def test_an_export_of_a_later_format_is_refused(key_field):
+    with pytest.raises(NewerFormat):
+        open_rows(Path("f"), io.BytesIO(b'{"export_format":3,"key":"a"}\n' + OLD_LINE), key_field)
+
+
+def test_an_import_that_the_first_release_began_is_resumed(tmp_path):
+    source, path = io.BytesIO(OLD_LINE * 3), tmp_path / "journal"
+    former = hashlib.blake2b(OLD_LINE * 3, digest_size=16).hexdigest()
+    position = {"offset": len(OLD_LINE), "line": 1}
+    write_document(path, {"run": "r", "fingerprint": former, "bucket": "b", "key_field": "id", **position})
+    wanted = Progress("b", "id", fingerprint(source), 0, 0, "cluster")
+    assert Journal.open(path, tmp_path / "rejects", wanted, False, fingerprint_of_format_1(source)).progress.line == 1

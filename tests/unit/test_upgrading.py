@@ -1,0 +1,266 @@
+"""A data directory of format 1 is upgraded whole, also after an interruption; newer data is refused untouched."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import threading
+from pathlib import Path
+
+import msgspec
+import pytest
+from rocksdict import Options, Rdict
+
+from quorate.adapters.storage.marker import read_marker
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.adapters.transport.candidate_proof import public_key
+from quorate.adapters.transport.first_release import runs_first_release
+from quorate.cli.local_cluster import plan_cluster
+from quorate.cli.worker_host import run_host
+from quorate.core.envelope import unpack
+from quorate.core.errors import NewerFormat, StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.hints import split_hint_key, unpack_hint
+from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key
+from quorate.core.membership.ring_ledger import LedgerState
+from quorate.core.old_formats import store as old_store
+from quorate.core.ports import Space
+from quorate.core.record import decode_record
+from quorate.core.ring.joint import JointPlacements
+from quorate.core.ring.metadata import of_value
+from quorate.core.ring.secrets import id_of_key
+from quorate.core.tombstone_collection_stamps import CollectionStamps
+from quorate.node.ring.gossip import GENERATION_KEY
+from quorate.node.storage.documents import opened, sealed
+from quorate.node.storage.stamps import PREFIX as STAMPS_PREFIX
+from quorate.server import upgrading
+from quorate.server.backups.parts import Part, chosen_backup, verify
+from quorate.server.cluster_file import keep_secret, read_cluster_file
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.data_directory import DataDirectory
+from quorate.server.detaching import detach
+from quorate.server.doctor import examine
+from quorate.server.documents import read_document, write_document
+from quorate.server.process import run_node
+from tests import format_1
+from tests.format_1 import A, files_of, hint, key_of, ledger, record, ring, sibling, stored
+
+DAY_MS = 86_400_000
+NOW_MS = 1_800_000_000_000
+ONE = record({A: 1}, sibling(A, 1, b"one"))
+TWO = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
+RENAMED = [b":1:cache", b"default:x", b"x" * 65 + b":y"]
+CONTENT = [
+    ledger(ring(4, version=7, buckets={b"b": {"ttl": 5}}), accepted=ring(4, version=8)),
+    (Space.META, b"incarnation", sealed(bytes(8))),
+    (Space.META, b"tree:head", b"outdated"),
+    *[stored(key_of(b"b", b"%d" % number), TWO) for number in range(3)],
+    hint(2, key_of(b"b", b"hinted"), TWO),
+    stored(key_of(b"default", RENAMED[0]), ONE),
+    hint(2, key_of(b"default", RENAMED[0]), TWO),
+]
+
+
+def upgrade(path, **settings):
+    configuration = NodeConfiguration(data=str(path), **settings)
+    DataDirectory.open(path, prepare=lambda locked: upgrading.upgrade_directory(configuration, locked)).close()
+
+
+def contents(path):
+    snapshot = Snapshot(path / "store" / "rocksdb")
+    try:
+        return {space: dict(snapshot.scan(space, b"", b"\xff" * 4)) for space in Space}
+    finally:
+        snapshot.close()
+
+
+def ledger_in(path):
+    return msgspec.msgpack.decode(opened(contents(path)[Space.META][b"ring"]), type=LedgerState)
+
+
+def values(body):
+    return [one.value for one in decode_record(body).siblings]
+
+
+def test_ring_vote_records_and_hints_are_converted(tmp_path):
+    path = format_1.directory(tmp_path / "n1", CONTENT)
+    upgrade(path)
+    found, state = contents(path), ledger_in(path)
+    assert read_cluster_file(path / "cluster.json").founding() == state.ring
+    assert of_value(state.ring).buckets.properties(b"b").ttl == 5
+    assert of_value(state.accepted.value).secrets == of_value(state.ring).secrets
+    assert sorted(found[Space.META]) == sorted([GENERATION_KEY, b"ring"])
+    key = key_of(b"b", b"0")
+    _, marker, body = unpack(key, found[Space.DATA][key])
+    assert (marker, values(body)) == (0, [b"one", b"two"])
+    assert all(values(unpack_hint(*pair).body) == [b"one", b"two"] for pair in found[Space.HINTS].items())
+    before = files_of(path / "store")
+    upgrade(path)
+    assert files_of(path / "store") == before
+
+
+@pytest.mark.parametrize("key", RENAMED)
+def test_a_key_with_a_new_name_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
+    path = format_1.directory(tmp_path / "n1", [ledger(ring(5)), stored(key_of(b"default", key), ONE)])
+    upgrade(path)
+    found, staged = contents(path), of_value(ledger_in(path).ring).ring
+    partition = staged.partition_of_slot(slot_of_name(canonical_name(b"default", key)))
+    copies = [(1, at) for at in found[Space.DATA]] + [split_hint_key(at) for at in found[Space.HINTS]]
+    assert sorted(number for number, _ in copies) == sorted(JointPlacements(staged).of(partition, 3).homes)
+    assert {split_storage_key(at) for _, at in copies} == {(partition, b"default", key)}
+
+
+def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkeypatch):
+    """Before each write, the directory is copied: that is what a kill at this moment would leave."""
+    monkeypatch.setattr(old_store, "BATCH_OPERATIONS_MAX", 2)
+    whole = format_1.directory(tmp_path / "whole", CONTENT, state="open")
+    copies = []
+
+    def after_a_copy(function):
+        def call(*arguments, **more):
+            copies.append(shutil.copytree(whole, tmp_path / str(len(copies))))
+            return function(*arguments, **more)
+
+        return call
+
+    with monkeypatch.context() as patched:
+        for owner, name in ((RocksDbEngine, "write"), (Path, "replace"), (Path, "unlink")):
+            patched.setattr(owner, name, after_a_copy(getattr(owner, name)))
+        upgrade(whole)
+    assert len(copies) >= 10
+    for path in copies:
+        upgrade(path)
+        assert contents(path) == contents(whole)
+        assert (path / "cluster.json").read_bytes() == (whole / "cluster.json").read_bytes()
+        assert read_marker(path / "store").suspect, "the unclean stop is remembered"
+        assert not upgrading.needs_upgrade(DataDirectory.look(path)[0])
+
+
+def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
+    """A secret in the configuration overruled the one in the cluster file."""
+    first = format_1.directory(tmp_path / "n1", [ledger(ring(version=1))])
+    second = format_1.directory(tmp_path / "n2", [ledger(ring(version=5))], number=2)
+    given = tmp_path / "cluster.json"
+    write_document(given, {**read_document(second / "cluster.json", "", ""), "secret": "AB" * 16})
+    upgrade(first, secret="ab" * 16)
+    upgrade(second, cluster=str(given))
+    rings = [ledger_in(first).ring, ledger_in(second).ring]
+    rings += [read_cluster_file(path).founding() for path in (given, first / "cluster.json", second / "cluster.json")]
+    assert {pair for value in rings for pair in of_value(value).secrets} == {of_value(rings[0]).secrets[0]}
+    assert of_value(rings[0]).secrets[0].secret == "ab" * 16
+
+
+def test_the_shared_file_of_an_upgraded_cluster_follows_a_rotation(tmp_path):
+    shared = format_1.directory(tmp_path / "n1", CONTENT) / "cluster.json"
+    rotated = msgspec.structs.replace(read_cluster_file(shared), secret="01" * 16, membership_key="02" * 32)
+    keep_secret(shared, rotated)
+    assert of_value(read_cluster_file(shared).founding()).secrets[0].membership_key == "02" * 32
+
+
+@pytest.mark.parametrize(("down_days", "misses"), [(0, False), (0.4, False), (2, True)])
+def test_a_node_that_was_down_while_others_collected_tombstones_finds_out(tmp_path, down_days, misses):
+    def stamps(name, **times_ms):
+        signs = [(Space.META, key.encode(), sealed(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
+        path = format_1.directory(tmp_path / name, [ledger(ring()), *signs])
+        upgrade(path)
+        return {0: tuple(msgspec.msgpack.decode(opened(contents(path)[Space.META][STAMPS_PREFIX + b"\0\0"])))}
+
+    collector, other = stamps("a", alive=NOW_MS, collected=NOW_MS), stamps("b", alive=NOW_MS - int(down_days * DAY_MS))
+    own = CollectionStamps(other)
+    own.meet(collector, 1)
+    assert bool(own.missed) == misses
+    assert not CollectionStamps(collector).missed
+
+
+def test_a_waiting_node_gets_an_id_that_it_can_prove(tmp_path):
+    write_document(tmp_path / "candidate.json", {"node_id": "a" * 32, "name": "n4"})
+    upgrade(tmp_path)
+    candidate = DataDirectory.look(tmp_path)[0].candidate()
+    assert (candidate.name, candidate.node_id) == ("n4", id_of_key(public_key(candidate.key)))
+
+
+def damage_a_table(path):
+    table = max((path / "store" / "rocksdb").glob("*.sst"), key=lambda file: file.stat().st_size)
+    table.write_bytes(b"\xff" * 16 + table.read_bytes()[16:])
+
+
+@pytest.mark.parametrize("fault", ["ring", "table", "name", "old peer"])
+def test_a_directory_that_cannot_be_upgraded_is_left_untouched(tmp_path, monkeypatch, fault):
+    path = format_1.directory(tmp_path / "n1", [*CONTENT, *[(Space.META, b"ring", b"damaged")] * (fault == "ring")])
+    if fault == "table":
+        damage_a_table(path)
+    monkeypatch.setattr(upgrading, "runs_first_release", lambda address, cluster_id: fault == "old peer")
+    before = files_of(path)
+    with pytest.raises(StartupError):
+        upgrade(path, name="n2" if fault == "name" else "")
+    assert files_of(path) == before
+
+
+@pytest.mark.parametrize(("cluster_id", "found"), [(format_1.CLUSTER_ID, True), ("d" * 32, False)])
+def test_a_running_node_of_the_first_release_is_recognised(cluster_id, found):
+    def answer():
+        for _ in range(2):
+            with server.accept()[0] as link:
+                if b"quorate" in link.recv(4096):
+                    link.sendall(bytes(12) + format_1.encode([1, "quorate", 1, 1, cluster_id, 2, "i", "n2", bytes(32)]))
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        thread = threading.Thread(target=answer, daemon=True)
+        thread.start()
+        assert runs_first_release(f"127.0.0.1:{server.getsockname()[1]}", format_1.CLUSTER_ID) == found
+        thread.join()
+
+
+def make_newer(path, what):
+    if what == "marker":
+        format_1.write_marker(path / "store", format=3)
+    elif what == "family":
+        database = Rdict(str(path / "store" / "rocksdb"), Options(raw_mode=True))
+        database.create_column_family("pages", Options(raw_mode=True))
+        database.close()
+    else:
+        write_document(path / what, read_document(path / what, "", ""), FEATURE_LEVEL_MAX + 1)
+
+
+@pytest.mark.parametrize("what", ["identity.json", "cluster.json", "marker", "family"])
+def test_every_command_refuses_newer_data_and_leaves_it_untouched(tmp_path, what):
+    path = format_1.directory(tmp_path / "n1", CONTENT)
+    upgrade(path)
+    make_newer(path, what)
+    before, umask = files_of(tmp_path), os.umask(0o022)
+    configuration = NodeConfiguration(data=str(path))
+    try:
+        for command in (
+            lambda: run_node(configuration),
+            lambda: plan_cluster(tmp_path),
+            lambda: run_host(NodeConfiguration(data=str(tmp_path), workers=2), None, {}),
+            lambda: detach(path, "copy", {}),
+        ):
+            with pytest.raises(NewerFormat):
+                command()
+    finally:
+        os.umask(umask)
+    assert next(examine(configuration))[1] == "problem"
+    assert files_of(tmp_path) == before
+
+
+def test_a_newer_backup_is_neither_skipped_nor_read_in_part(tmp_path):
+    def part(backup_id, level):
+        path = tmp_path / backup_id / "n1"
+        shutil.copytree(store, path / "store")
+        write_document(path / "part.json", Part(backup_id, "c", "n1", 1, "", "", ["n1"], "", [], False, 0, []), level)
+
+    node = format_1.directory(tmp_path / "n1", CONTENT)
+    store = node / "store" / "rocksdb"
+    part("20260101T000000Z", 1)
+    make_newer(node, "family")
+    part("20260102T000000Z", 1)
+    part("20260103T000000Z", FEATURE_LEVEL_MAX + 1)
+    before = files_of(tmp_path)
+    verify(chosen_backup(tmp_path, "20260101T000000Z"))
+    for backup_id in (None, "20260102T000000Z"):
+        with pytest.raises(NewerFormat):
+            verify(chosen_backup(tmp_path, backup_id))
+    assert files_of(tmp_path) == before
