@@ -104,7 +104,7 @@ def register_of_peer(body: bytes) -> Register:
     try:
         return decode_register(body)
     except msgspec.DecodeError as error:
-        raise PeerError(f"a peer sent a register that cannot be read: {error}") from error
+        raise PeerError(f"a peer sent an unreadable record of a conflicts=none key: {error}") from error
 
 
 def latest(registers: Sequence[Record]) -> Record:
