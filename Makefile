@@ -4,6 +4,7 @@
 #   make quick     check a change in a minute: format, lint, types, unit tests
 #   make test      run the tests, without some slow ones
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
+#   make lowest    test the client, the CLI and a cluster with the oldest dependencies that pyproject.toml allows
 #   make check     what a change must pass: format, lint, types, and all tests, most of them compiled and as plain Python
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
@@ -38,7 +39,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign check static format docs wheel bench sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign lowest check static format docs wheel bench sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -154,6 +155,19 @@ lock: $(RELEASE_TOOLS)
 	$(RESOLVE) pyproject.toml --constraints requirements/dev.txt --extra compiler --output-file requirements/compiler.txt
 	$(RESOLVE) pyproject.toml --constraints requirements/dev.txt --output-file requirements/runtime.txt
 	$(RESOLVE) --group release --output-file requirements/release.txt
+
+# The lock files have recent versions, so only this tests the lower bounds. It needs the registry.
+LOWEST_INSTALL = $(RELEASE_TOOLS)/bin/uv pip install --quiet --python build/lowest
+LOWEST_TESTS   = $(wildcard $(addprefix tests/unit/test_,client_*.py cli_*.py http_*.py)) \
+  $(patsubst %,tests/unit/test_%.py,certificates envelope message_ranges metadata metrics resp_scripts tls_port) \
+  $(patsubst %,tests/integration/test_%.py,cli client client_tls http_nodes metrics_of_nodes peer_tls)
+
+lowest: $(RELEASE_TOOLS)
+	@"$(PYTHON)" -m venv --clear --without-pip build/lowest
+	$(LOWEST_INSTALL) --resolution lowest-direct --only-binary :all: -r pyproject.toml
+	$(LOWEST_INSTALL) --constraints requirements/dev.txt hypothesis pytest pytest-timeout pyyaml redis
+	$(LOWEST_INSTALL) --no-deps -e .
+	build/lowest/bin/python -m pytest -q $(or $(ARGS),-m "not slow" $(LOWEST_TESTS))
 
 # Of an environment that has what a node needs and nothing else.
 sbom: $(RELEASE_TOOLS)

@@ -25,20 +25,22 @@ SOURCES = Path("src")
 sys.path.insert(0, str(SOURCES))
 
 from quorate._compiled import MODULES, PACKAGE_PATH, build_path  # noqa: E402 - from this checkout
+from quorate._platform import usable_cores  # noqa: E402
 
 PACKED = "bdist_wheel" in sys.argv and os.environ.get("QUORATE_COMPILE") != "0" and build_path().exists()
 """Is this a wheel that contains the compiled modules?"""
 C_FLAGS = ["-O1", "-g0", "-w", "-fno-semantic-interposition", "-fvisibility=hidden"]
 """For gcc and clang. The generated code mostly calls Python's C API, so -O3 compiles longer and runs no faster. The
 last two flags make calls between the modules direct."""
-JOBS_MAX = 16
-"""Bounds the memory that the compilers use together."""
-
-
-def jobs() -> int:
-    """How many C files are compiled at a time: one for each core that this process may use."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return min(cores, JOBS_MAX)
+JOBS = min(usable_cores(), 16)
+"""C files that are compiled at a time. The bound limits the memory that the compilers use together."""
+MYPY_FLAGS = [
+    "--config-file=pyproject.toml",
+    "--follow-imports=silent",
+    "--no-warn-unused-ignores",
+    "--no-warn-redundant-casts",
+]
+"""pip may build with other versions of the dependencies than the locked ones, and their annotations differ."""
 
 
 def extensions() -> list[Extension]:
@@ -48,9 +50,7 @@ def extensions() -> list[Extension]:
     from mypyc.build import mypycify  # noqa: PLC0415 - only there for the compiler
 
     paths = [str(SOURCES / name) for name in MODULES]
-    found: list[Extension] = mypycify(
-        ["--config-file", "pyproject.toml", *paths], multi_file=True, group_name="quorate"
-    )
+    found: list[Extension] = mypycify([*MYPY_FLAGS, *paths], multi_file=True, group_name="quorate")
     for extension in found:
         extension.extra_compile_args = C_FLAGS
     return found
@@ -68,7 +68,7 @@ class BuildIntoFolder(build_ext):
     def finalize_options(self) -> None:
         super().finalize_options()
         self.build_lib = str(Path(self.build_lib) / build_path().relative_to(PACKAGE_PATH.parent))
-        self.parallel = jobs()
+        self.parallel = JOBS
 
     def build_extensions(self) -> None:
         # Python's own flags include -Wall, whose analyses of the generated code take minutes, even with -w.
@@ -76,7 +76,7 @@ class BuildIntoFolder(build_ext):
         compile_files = self.compiler.compile
 
         # setuptools builds extensions in parallel, but not the files of one, and one extension has nearly all the code.
-        with ThreadPoolExecutor(jobs()) as pool:
+        with ThreadPoolExecutor(JOBS) as pool:
 
             def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
                 largest_first = sorted(sources, key=os.path.getsize, reverse=True)

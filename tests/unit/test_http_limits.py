@@ -132,7 +132,7 @@ def test_an_answer_that_is_not_read_is_given_up() -> None:
         await http.until(lambda: not http.server.clients)
         _, writer = await http.raw((HEAD + b"\r\n") * 16)
         writer.transport.pause_reading()  # type: ignore[attr-defined]
-        await http.until(lambda: any(client.writing_paused for client in http.server.clients))
+        await http.until(lambda: any(client._writing_since_ms is not None for client in http.server.clients))
         held = http.server.held_bytes
         assert 0 < held <= VALUE_BYTES_MAX, "one answer at a time"
         http.pass_time(REQUEST_S - 1)

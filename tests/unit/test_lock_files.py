@@ -19,7 +19,7 @@ EXTRAS = PROJECT["optional-dependencies"]
 WANTED = {
     "runtime": PROJECT["dependencies"],
     "compiler": PROJECT["dependencies"] + EXTRAS["compiler"],
-    "dev": PROJECT["dependencies"] + EXTRAS["compiler"] + EXTRAS["dev"],
+    "dev": PROJECT["dependencies"] + EXTRAS["compiler"] + EXTRAS["plots"] + EXTRAS["dev"],
     "release": PYPROJECT["dependency-groups"]["release"],
 }
 ENTRY = re.compile(r"^([A-Za-z0-9._-]+)==(\S+)(?: ; (.+?))?(?: \\)?$")
@@ -58,6 +58,12 @@ def test_a_lock_file_has_what_its_packages_need(name: str) -> None:
         for requirement in map(Requirement, needed):
             if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
                 assert canonicalize_name(requirement.name) in versions, f"{package} needs {requirement}; {UPDATE}"
+
+
+def test_applications_may_choose_their_own_versions() -> None:
+    requirements = [Requirement(text) for text in PROJECT["dependencies"]]
+    without_range = [one.name for one in requirements if ">=" not in {part.operator for part in one.specifier}]
+    assert without_range == ["rocksdict"], "pin only what the stored format depends on, and give the rest a lower bound"
 
 
 def test_lock_files_agree_with_each_other_and_name_no_registry() -> None:

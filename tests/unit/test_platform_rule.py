@@ -12,7 +12,6 @@ from tests.unit.source_tree import SourceFile, imported_modules, source_files
 ALLOWED = frozenset(
     {
         "src/quorate/_platform.py",
-        "src/quorate/api/resp/subscriptions.py",
         # These build Linux network namespaces, to inject network faults.
         "src/quorate_testing/trials/regional_network.py",
         "src/quorate_testing/trials/switch.py",
