@@ -1,6 +1,6 @@
 """The record: what a replica stores and sends for one key.
 
-A record is a dotted version vector set (design §3): the siblings, each with its dot, and one version vector (`clock`)
+A record is a dotted version vector set: the siblings, each with its dot, and one version vector (`clock`)
 that covers every event this record has ever heard of. An event that the clock covers and that is not among the
 siblings has been overwritten. Records are immutable values; `quorate.core.causality` has the operations.
 

@@ -7,6 +7,9 @@ On stopping, connections without a request end at once, the others with the answ
 
 Rejected: the library's application with its router and middlewares. It decodes paths before they are taken apart, which
 loses keys with slashes, and costs a third of what the server can do.
+
+Also rejected: an ASGI stack (a task and several dictionaries per request); a parser of our own (request smuggling lives
+in the corners of HTTP); streaming values into the store (a value is one record, and must be whole anyway).
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.CLUSTER [UNORDERED] [TIMEOUT ms@clock]`: the cluster's id. Our clients ask on every new connection, so as to
-    notice another cluster (hard case 20), and so that the node has seen their clock before the first write comes.
+    notice another cluster, and so that the node has seen their clock before the first write comes.
 
     After UNORDERED, commands of this connection on the same key do not wait for each other. Our clients share a
     connection among many tasks, and each task waits for its replies.

@@ -1,7 +1,7 @@
 """Commands about the connection itself: HELLO, AUTH, CLIENT, PING, ECHO, SELECT, RESET, QUIT and their kin.
 
 Clients send several commands before they read the first reply. Those after a refused SELECT were meant for another
-database. Executed, they would do something else than was asked (hard case 42). So the connection then refuses all
+database. Executed, they would do something else than was asked. So the connection then refuses all
 commands until SELECT 0 ends that state.
 """
 

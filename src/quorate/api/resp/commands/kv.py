@@ -10,7 +10,7 @@ its value beside what is there.
 
 KV.GET lists the oldest sibling first. `written` and `expires` are Unix milliseconds; 0: the value never expires.
 The Python client of the first release gets rows without `expires` (see `first_release`).
-`TIMEOUT ms@clock` also says when the client sent the command, by its own clock (decision 0004).
+`TIMEOUT ms@clock` also says when the client sent the command, by its own clock.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional; the last one: if
 nothing was written since the get or put that gave the context. If the condition is not met, the reply is what KV.GET
