@@ -161,7 +161,7 @@ class RespConnection:
         closed both directions."""
         self._input_ended = True
         if self._reading_paused and not self.encrypted:
-            self._adjust_socket()  # `_run_commands` closes the connection after the last command.
+            self._adjust_socket()  # `_end_pause` closes the connection after the last command.
         else:
             self.close_after_replies()
         return not self.encrypted
@@ -425,7 +425,7 @@ class RespConnection:
             self.close_after_replies()
 
     def _run_commands(self) -> bool:
-        """The same up to a command that has to be refused because of a value in it; is there one?"""
+        """One round of `_process`. True if another must follow: a command was dropped, or there are more bytes."""
         pending = self.pending
         memory = self.server.memory
         next_command = self._parser.next
@@ -441,15 +441,9 @@ class RespConnection:
             ):
                 arguments = next_command()
                 if arguments is None:
-                    if self._read_ahead:
-                        self._parser.feed(bytes(self._read_ahead))
-                        self._read_ahead = bytearray()
-                        continue
+                    if self._reading_paused:
+                        return self._end_pause(commands_run)
                     self._note_partial(commands_run)
-                    if self._input_ended:
-                        self.close_after_replies()
-                    elif not self._closing:
-                        self._resume_reading()
                     return False
                 commands_run += 1
                 self._run(arguments)
@@ -561,10 +555,19 @@ class RespConnection:
                 self.in_flight_max += 1
             self._process()
 
-    def _resume_reading(self) -> None:
-        if self._reading_paused:
+    def _end_pause(self, commands_run: int) -> bool:
+        """The parser has no more commands: give it the bytes that were read ahead (True), or read the socket again."""
+        if self._read_ahead:
+            self._parser.feed(bytes(self._read_ahead))
+            self._read_ahead = bytearray()
+            return True
+        self._note_partial(commands_run)
+        if self._input_ended:
+            self.close_after_replies()
+        elif not self._closing:
             self._reading_paused = False
             self._adjust_socket()
+        return False
 
     def _pause_reading(self) -> None:
         if not self._reading_paused:

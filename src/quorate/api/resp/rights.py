@@ -108,14 +108,14 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
 
     The number of arguments must be valid. Raises `CallerError` if they are too malformed to name a bucket.
     """
-    if account.everything:
-        return b""
     if command.last_key == 1:  # The common case: one key, in a bucket that was allowed before.
         name = arguments[1]
         colon = name.find(b":")
         allowed = account.readable if command.kind == READS else account.writable
         if colon > 0 and allowed.get(name[:colon]):
             return b""
+    if account.everything:
+        return b""
     for need, buckets in _needs(command, arguments):
         if need is Need.ADMIN or need is Need.ACTION:
             return _refuse(connection, account, command, "", b"")
