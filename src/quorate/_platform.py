@@ -15,6 +15,7 @@ import hashlib
 import mmap
 import os
 import resource
+import select
 import shutil
 import signal
 import socket
@@ -303,6 +304,18 @@ def keep_alive(connection: socket.socket, interval_s: int, probes: int) -> None:
     for name, value in ((idle, interval_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", probes)):
         if hasattr(socket, name):
             set_socket_option(connection, socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def peer_closed(descriptor: int) -> bool:
+    """True if the kernel has received a reset or the end of the peer's stream, even behind unread bytes.
+
+    Systems without POLLRDHUP may report only a reset.
+    """
+    if not hasattr(select, "poll"):
+        return False
+    poll = select.poll()
+    poll.register(descriptor, getattr(select, "POLLRDHUP", 0) | select.POLLHUP)
+    return bool(poll.poll(0))
 
 
 def set_socket_option(connection: socket.socket, level: int, option: int, value: int) -> None:
