@@ -165,8 +165,7 @@ def run_command(node: str, password: str | None, as_json: bool, output: Path | N
         options["windows"] = OUTPUT_WINDOW_S
     cluster = Cluster(node, password, options["timeout_ms"], bucket_bytes(options["bucket"]), tls_context())
     properties = bucket_properties(cluster, options["conflicts"]) if output or options["conflicts"] else {}
-    in_force = options | {"concurrency": None} if options["rate"] else options
-    file = ResultsFile(output, in_force, properties) if output else None
+    file = ResultsFile(output, _for_the_file(options, given), properties) if output else None
     load = Load(
         **{
             name: options[name]
@@ -202,6 +201,12 @@ def _refuse_contradictions(options: dict[str, Any], given: set[str], is_ycsb: bo
     for name in ("concurrency", "keys"):
         if options[name] < (processes := options["processes"]):
             raise click.UsageError(f"--processes {processes} needs --{name} {processes} or more")
+
+
+def _for_the_file(options: dict[str, Any], given: set[str]) -> dict[str, Any]:
+    """The options with null where files of the first release have it, so that equal runs compare as equal."""
+    unused = {"phases", "reads", "distribution"} - given | ({"concurrency"} if options["rate"] else set())
+    return options | dict.fromkeys(unused)
 
 
 def _phases(options: dict[str, Any]) -> list[str]:
