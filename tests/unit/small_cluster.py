@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from quorate.core.buckets import BucketProperties, BucketTable, copies_for, table_with
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Message
 from quorate.core.ports import Space
@@ -97,6 +98,7 @@ class SmallCluster:
         defaults: BucketProperties | None = None,
         regions: Sequence[str] = ("",),
         places: Mapping[int, str] | None = None,
+        level: int = FEATURE_LEVEL_MAX,
     ) -> None:
         """`anti_entropy` false: nodes compare with each other only when a test makes them, or a plan does. `regions`:
         those of the members, in turn. `places`: where members are, if they are not all in one place (`ONE_WAY_MS`)."""
@@ -104,7 +106,7 @@ class SmallCluster:
         members = [member(number, regions[(number - 1) % len(regions)]) for number in range(1, size + 1)]
         self.ring: StagedRing = staged(create_ring("ab" * 16, members, partitions))
         """The one that the cluster was founded with."""
-        self.founding = founding(self.ring, defaults)
+        self.founding = founding(self.ring, defaults, level)
         self.founding_of: dict[int, RingValue] = {}
         """Of members that came later: the first ring that has them."""
         self.own: dict[int, Member] = {found.number: found for found in self.ring.members}
@@ -390,10 +392,10 @@ class SmallCluster:
         return found
 
 
-def founding(ring: StagedRing, defaults: BucketProperties | None) -> RingValue:
+def founding(ring: StagedRing, defaults: BucketProperties | None, level: int = FEATURE_LEVEL_MAX) -> RingValue:
     """The first metadata of a cluster, whose buckets have `defaults` or what follows from its size."""
     table = table_with(defaults) if defaults is not None else BucketTable(copies_for(hosts_of(ring.members)))
-    return to_value(ClusterMetadata(ring, table, secrets=[SECRET]), 0)
+    return to_value(ClusterMetadata(ring, table, secrets=[SECRET]).at_level(level), 0)
 
 
 def member(number: int, region: str = "") -> Member:

@@ -39,7 +39,7 @@ def suggests_raising(cluster):
 
 
 def test_all_members_use_the_raised_level_and_keep_it():
-    cluster = MembershipCluster(4)
+    cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
     assert levels(cluster) == {FEATURE_LEVEL_MIN} and suggests_raising(cluster)
     assert raised(cluster).document["feature_level"] == FEATURE_LEVEL_MAX
     assert levels(cluster) == {FEATURE_LEVEL_MAX} and not suggests_raising(cluster)
@@ -54,7 +54,7 @@ def test_all_members_use_the_raised_level_and_keep_it():
 
 
 def test_a_member_with_an_older_program_holds_the_level():
-    cluster = MembershipCluster()
+    cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     run_the_first_release(cluster.nodes[3])
     refused = raised(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller" and "n3" in refused.message
@@ -65,7 +65,7 @@ def test_a_member_with_an_older_program_holds_the_level():
 
 def test_a_member_that_is_down_holds_the_level():
     """It may come back with an older program."""
-    cluster = MembershipCluster()
+    cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     cluster.kill(3)
     refused = raised(cluster)
     assert isinstance(refused, Failure) and refused.kind == "unavailable" and "n3" in refused.message
@@ -73,7 +73,7 @@ def test_a_member_that_is_down_holds_the_level():
 
 
 def test_the_level_stays_while_members_change():
-    cluster = MembershipCluster(4)
+    cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
     cluster.begin(1, MembershipChange("leave", "n4"))
     assert isinstance(raised(cluster), Failure) and levels(cluster) == {FEATURE_LEVEL_MIN}
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorate.core.buckets import BucketTable, copies_for
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.ring.create import create_ring
 from quorate.core.ring.metadata import ClusterMetadata, to_value
 from quorate.core.ring.transition import staged
@@ -57,7 +58,7 @@ class World:
         self.network = Network(self.loop, self.streams, Trace(), [])
         members = [make_member(number) for number in range(1, size + 1)]
         ring = staged(create_ring(CLUSTER_ID, members, PARTITIONS, copies_for(size)))
-        self.founding = to_value(ClusterMetadata(ring, BucketTable(copies_for(size))), 0)
+        self.founding = to_value(ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0)
         self.machines = {number: Machine(number, self.loop, self.streams) for number in range(1, size + 1)}
         for number in self.machines:
             self.network.add(number)

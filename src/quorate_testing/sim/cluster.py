@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 
 from quorate.core.buckets import BucketProperties, BucketTable, table_with
 from quorate.core.errors import StorageError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.membership.ring_ledger import Memory
@@ -126,7 +127,8 @@ class Cluster:
         self.layout = layout or Layout()
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
-        self.founding = to_value(ClusterMetadata(staged(founding_ring), table or table_with(defaults)), 0)
+        metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
+        self.founding = to_value(metadata.at_level(FEATURE_LEVEL_MAX), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
         self.network = Network(loop, streams, trace, [])

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from quorate.core.messages import FLAG_LAST_WRITE_WINS
 from quorate.core.ring import advance, succession
-from quorate.core.ring.metadata import ClusterMetadata
 from quorate.node.healing.handoff import Handoff
 from quorate.node.ring import bucket_changes, decisions
 from quorate.node.view import BucketView, ClusterView
@@ -24,7 +23,7 @@ _WHY: Final = "a bucket must change while clients use it, which half of the seed
 @mutant("n, r and w of a bucket change without stages.", ("R", "Q", "D"), CALM, _WHY)
 def quorums_change_without_stages(patches: Patches) -> None:
     def with_buckets(present: Any, table: Any) -> Any:
-        return ClusterMetadata(replace(present.ring, version=present.ring.version + 1), table)
+        return replace(present, ring=replace(present.ring, version=present.ring.version + 1), buckets=table)
 
     patches.replace(bucket_changes, "with_buckets", with_buckets)
     patches.replace(decisions, "check_succession", lambda before, after: None)
