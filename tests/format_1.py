@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import xxhash
 
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.core.envelope import digest_of, pack
 from quorate.core.hints import hint_key
@@ -100,6 +101,7 @@ def directory(path: Path, operations, number=1, state="closed") -> Path:
     engine.close()
     write_marker(path / "store", state=state, boot_id="", sequence=len(operations), suspect=False, format=1)
     (path / "store" / "engine.reach").touch()
+    high_water_mark_file(path / "store").unlink(missing_ok=True)
     return path
 
 

@@ -26,7 +26,7 @@ from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key
 from quorate.core.membership.ring_ledger import LedgerState
 from quorate.core.old_formats import store as old_store
-from quorate.core.ports import Space
+from quorate.core.ports import Space, Witness
 from quorate.core.record import decode_record
 from quorate.core.ring.joint import JointPlacements
 from quorate.core.ring.metadata import of_value
@@ -96,6 +96,9 @@ def test_ring_vote_records_and_hints_are_converted(tmp_path):
     _, marker, body = unpack(key, found[Space.DATA][key])
     assert (marker, values(body)) == (0, [b"one", b"two"])
     assert all(values(unpack_hint(*pair).body) == [b"one", b"two"] for pair in found[Space.HINTS].items())
+    engine = RocksDbEngine(path / "store", lambda callback: callback())
+    engine.close()
+    assert (engine.report.may_have_lost_writes, engine.report.witness) == (False, Witness.AGREES)
     before = files_of(path / "store")
     upgrade(path)
     assert files_of(path / "store") == before

@@ -28,9 +28,6 @@ from quorate.core.errors import CallerError, Unavailable
 from quorate.server.documents import reason
 
 REJECTS_SHOWN_MAX = 10
-_NO_LIFETIMES = (
-    "has no lifetimes, so its values get the bucket's ttl, if it has one. --no-bucket-ttl keeps them forever"
-)
 
 concurrency_option = click.option(
     "--batch", "concurrency", type=click.IntRange(1, CONCURRENCY_MAX), default=CONCURRENCY_DEFAULT, show_default=True,
@@ -99,12 +96,12 @@ def import_command(
         rows = open_rows(file, source, key_field)
         if isinstance(rows, ExportRows):
             rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
-            if rows.bucket_ttl and bucket_ttl is None:
-                click.echo(f"{file} {_NO_LIFETIMES}", err=True)
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
             wanted.cluster_id = access.cluster_id
             journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint_of_format_1(source))
+            if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:
+                await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
             with _bar(length) as on_progress, _reporting(journal.progress):
@@ -117,6 +114,16 @@ def import_command(
     journal_path.unlink(missing_ok=True)
     _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK
+
+
+async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
+    with contextlib.suppress(CallerError, Unavailable):  # The import itself reports these.
+        if ttl := (await access.bucket(bucket).properties())["ttl"]:
+            click.echo(
+                f"{file} has no lifetimes, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
+                "with --no-bucket-ttl",
+                err=True,
+            )
 
 
 @contextlib.contextmanager

@@ -23,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.adapters.storage.files import sync_directory
-from quorate.adapters.storage.marker import Marker, read_marker_fields, write_marker
+from quorate.adapters.storage.marker import Marker, read_marker, read_marker_fields, write_marker
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.first_release import runs_first_release
 from quorate.core.errors import PeerError, StartupError, StorageError
@@ -187,6 +187,10 @@ def _convert_store(path: Path, upgrade: _Upgrade) -> None:
         convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
     finally:
         engine.close()
+    # Format 1 left no high-water mark, so its absence is no sign of a copy, and the node may vote immediately.
+    marker = read_marker(path)
+    if marker is not None and marker.witness == Witness.SILENT:
+        write_marker(path, replace(marker, witness=Witness.AGREES))
 
 
 class _OldMarker(msgspec.Struct):
