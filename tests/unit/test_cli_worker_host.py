@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.cli.local_cluster import plan_cluster
 from quorate.cli.worker_host import WorkerHost, has_workers
 from quorate.core.errors import StartupError
 from quorate.core.limits import WORKERS_MAX
-from quorate.server.cluster_file import mark_served, read_cluster_file
+from quorate.server.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.data_directory import Candidate, DataDirectory
 from quorate.server.founding import establish, identify
@@ -160,6 +161,16 @@ def test_a_worker_whose_directory_is_lost_is_the_member_that_it_was(tmp_path: Pa
     shutil.rmtree(tmp_path / "n4.2")
     again = options(host_in(tmp_path, made, **flags, join=JOIN), 2)
     assert (again["--cluster"], again["--join"]) == (str(tmp_path / "n4.1" / "cluster.json"), "")
+
+
+def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made: list[WorkerHost]) -> None:
+    """The host's own file keeps the secrets from before a rotation."""
+    flags = {"name": "n4", "workers": 2, **listens()}
+    become_member(host_in(tmp_path, made, **flags, new_cluster=True), 1)
+    sibling = tmp_path / "n4.1" / "cluster.json"
+    cluster = read_cluster_file(sibling)
+    write_cluster_file(sibling, replace(cluster, ring=replace(cluster.ring, version=3)))
+    assert options(host_in(tmp_path, made, **flags), 2)["--cluster"] == str(sibling)
 
 
 def test_a_worker_that_nobody_knows_makes_no_cluster_of_its_own(tmp_path: Path, made: list[WorkerHost]) -> None:

@@ -282,14 +282,15 @@ class WorkerHost:
         return {**given, **joins}
 
     def _file_that_knows(self, name: str) -> Path | None:
-        """The cluster file of this host, or of a worker of it, that has a member of this name."""
+        """The newest cluster file of this host or its workers that has this member. Older ones may have old secrets."""
         paths = [self._directory.cluster_path]
         paths += [self._path_of(index) / "cluster.json" for index in range(1, self.workers + 1)]
-        for path in paths:
-            cluster = read_cluster_file(path)
-            if cluster is not None and any(member.name == name for member in cluster.ring.members):
-                return path
-        return None
+        versions = {
+            path: cluster.ring.version
+            for path in paths
+            if (cluster := read_cluster_file(path)) and any(member.name == name for member in cluster.ring.members)
+        }
+        return max(versions, key=versions.__getitem__, default=None)
 
     def _is_member(self, index: int) -> bool:
         return (self._path_of(index) / "identity.json").exists()
