@@ -307,15 +307,26 @@ def keep_alive(connection: socket.socket, interval_s: int, probes: int) -> None:
 
 
 def peer_closed(descriptor: int) -> bool:
-    """True if the kernel has received a reset or the end of the peer's stream, even behind unread bytes.
+    """True if the kernel has received a reset or the end of the peer's stream.
 
-    Systems without POLLRDHUP may report only a reset.
+    Without POLLRDHUP, unread bytes may hide the end of the stream.
     """
-    if not hasattr(select, "poll"):
-        return False
+    ended = getattr(select, "POLLRDHUP", 0)
     poll = select.poll()
-    poll.register(descriptor, getattr(select, "POLLRDHUP", 0) | select.POLLHUP)
-    return bool(poll.poll(0))
+    poll.register(descriptor, ended or select.POLLIN)  # A reset is always reported.
+    events = sum(found for _, found in poll.poll(0))
+    return _at_end_of_stream(descriptor) if events == select.POLLIN else events != 0
+
+
+def _at_end_of_stream(descriptor: int) -> bool:
+    """For a socket that is readable."""
+    borrowed = socket.socket(fileno=descriptor)
+    try:
+        return not borrowed.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
+    finally:
+        borrowed.detach()
 
 
 def set_socket_option(connection: socket.socket, level: int, option: int, value: int) -> None:

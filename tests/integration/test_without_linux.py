@@ -63,11 +63,13 @@ def test_a_cluster_serves_restarts_and_is_restored(
     use_system(system, tmp_path, monkeypatch)
     port = free_base_port()
     node, data, backup = f"127.0.0.1:{port + 1}", tmp_path / "data", str(tmp_path / "backup")
-    with running(data, port, 3) as cluster, Link(node) as link:
+    with running(data, port, 3) as cluster, Link(node) as link, Link(node) as subscriber:
         command("bucket", "set", "synced", "durability=fsync", "--node", node)
         command("bucket", "set", "decided", "conflicts=none", "--node", node)
         for key in KEYS:
             link.command("SET", key, "value")
+        assert subscriber.command("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+        command("bench", "--node", node, "--processes", "2", "--keys", "20", "--seconds", "0.1", "--warm-up", "0")
         command("backup", backup, "--node", node)
         findings = {found["check"]: found for found in json.loads(command("doctor", "--json", "--data", f"{data}/n1"))}
         assert findings["peers"]["state"] == "ok"

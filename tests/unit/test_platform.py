@@ -5,13 +5,14 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import select
 import socket
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from quorate._platform import keep_alive, pass_as_files, sync_file
+from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file
 
 
 def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -56,6 +57,22 @@ def test_temporary_files_are_private_and_removed() -> None:
 
     pass_as_files([b"key"], read)
     assert [folder.exists() for folder in folders] == [False]
+
+
+@pytest.mark.parametrize("removed", ["POLLRDHUP", "nothing"])
+def test_a_closed_connection_is_told_from_an_open_one(removed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(select, removed, raising=False)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        client = socket.create_connection(listener.getsockname())
+        with client, listener.accept()[0] as served:
+            assert not peer_closed(served.fileno())
+            client.sendall(b"x")
+            select.select([served], [], [], 10)
+            assert not peer_closed(served.fileno())
+            assert served.recv(1) == b"x"
+            client.close()
+            select.select([served], [], [], 10)
+            assert peer_closed(served.fileno())
 
 
 def test_keep_alive_uses_the_names_of_macos_and_survives_a_reset(monkeypatch: pytest.MonkeyPatch) -> None:

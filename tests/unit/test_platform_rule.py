@@ -30,6 +30,7 @@ NAMES = re.compile(
       | (ctypes|mmap)(\.\w+)?""",
     re.VERBOSE,
 )
+LOOKUPS = ("getattr", "hasattr")
 TEXTS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)")
 """macOS has only one loopback address."""
 
@@ -39,6 +40,10 @@ def breaches(file: SourceFile) -> list[str]:
     for node in ast.walk(file.tree()):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             if NAMES.fullmatch(name := f"{node.value.id}.{node.attr}"):
+                found.append((node.lineno, name))
+        elif isinstance(node, ast.Call) and len(node.args) > 1 and getattr(node.func, "id", "") in LOOKUPS:
+            owner, attribute = node.args[:2]
+            if NAMES.fullmatch(name := f"{ast.unparse(owner)}.{getattr(attribute, 'value', '')}"):
                 found.append((node.lineno, name))
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and TEXTS.match(node.value):
             found.append((node.lineno, node.value))
@@ -62,6 +67,7 @@ def test_only_the_platform_module_depends_on_the_system() -> None:
         "Path('/dev/shm')",
         "open(f'/proc/{pid}/stat')",
         "import ctypes",
+        "getattr(select, 'POLLRDHUP', 0)",
         "if sys.platform == 'linux': pass",
         "host = '127.0.0.2'",
     ],

@@ -10,6 +10,7 @@ import fcntl
 import multiprocessing
 import os
 import resource
+import select
 import socket
 import ssl
 import sys
@@ -23,6 +24,7 @@ REMOVED = {
         *("sched_getaffinity", "sched_setaffinity", "copy_file_range", "O_TMPFILE", "O_DIRECT=", "O_NOATIME", "O_PATH"),
     ),
     socket: ("TCP_KEEPIDLE", "TCP_USER_TIMEOUT", "TCP_QUICKACK", "TCP_CORK", "SO_PEERCRED", "MSG_MORE"),
+    select: ("POLLRDHUP",),
     time: ("CLOCK_BOOTTIME",),
     resource: ("prlimit",),
 }
