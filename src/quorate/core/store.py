@@ -1,6 +1,6 @@
-"""The Store: what a node offers to the interfaces in front of it (RESP, HTTP) and to the simulator's clients.
+"""What a node offers to the layers above it: `KeyStore` for data, and `ClusterAdmin` for operators.
 
-The only thing that `api/` knows of a node. Requests are values; results come through a callback, exactly once, on the
+`data/` and `api/` know nothing else of a node. Requests are values; results come through a callback, exactly once, on the
 loop's thread, possibly before the call returns. No future and no task per request: that is the hot path.
 """
 
@@ -240,8 +240,8 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 """(bucket, key, body) of a record from a backup."""
 
 
-class Store(Protocol):
-    """One node, seen from its interfaces. Every node answers for every key."""
+class KeyStore(Protocol):
+    """Reads and writes keys. Every node answers for every key."""
 
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None: ...
 
@@ -250,6 +250,19 @@ class Store(Protocol):
     def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None: ...
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
+
+    def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
+        """What holds for a bucket; an empty name stands for the cluster's defaults. `after`: what will hold when the
+        plan under way has ended."""
+        ...
+
+    def count(self, event: str) -> None:
+        """Count an event of an interface (a metric), such as a conflict that GET resolved by itself."""
+        ...
+
+
+class ClusterAdmin(Protocol):
+    """Inspects and changes the cluster: members, buckets, users, repair and restore."""
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         """Slot, partition, preference list, and what each replica holds right now."""
@@ -276,11 +289,6 @@ class Store(Protocol):
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         """Buckets whose properties were set."""
-        ...
-
-    def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
-        """What holds for a bucket; an empty name stands for the cluster's defaults. `after`: what will hold when the
-        plan under way has ended."""
         ...
 
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
@@ -384,6 +392,6 @@ class Store(Protocol):
         """Why clients should use another node for now; empty: this one is ready (see `node.reports.readiness`)."""
         ...
 
-    def count(self, event: str) -> None:
-        """Count an event of an interface (a metric), such as a conflict that GET resolved by itself."""
-        ...
+
+class Store(KeyStore, ClusterAdmin, Protocol):
+    """One node, with both interfaces."""
