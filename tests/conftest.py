@@ -23,6 +23,7 @@ import hypothesis
 import pytest
 
 from quorate._compiled import COMPILED
+from quorate._process import settle_garbage_collector
 from quorate.cli.local_cluster import LocalCluster, plan_cluster
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
@@ -58,6 +59,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for item in items:
             if item.get_closest_marker("sources"):
                 item.add_marker(skip)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning all modules and collected tests again and again."""
+    settle_garbage_collector()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
