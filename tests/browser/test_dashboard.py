@@ -13,9 +13,11 @@ from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
+from quorate.cli.link import Link
 from tests.browser.browser import Page, browser
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, free_base_port, run_cli
 from tests.integration.test_up import Up
+from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
@@ -73,12 +75,17 @@ def test_freshness_is_told_once_it_is_measured(driver: object, make_cluster: Mak
     page.open()
     page.until(lambda: "every read sees" in page.text("staleness-now").lower(), "r + w > n needs no measurement")
     assert "not enough measurements yet" in page.text("staleness-note")
-    connection = redis.Redis(port=int(cluster.address(1).rpartition(":")[2]))
-    with connection.pipeline(transaction=False) as pipeline:
-        for index in range(3_000):  # The node coordinates a third of them.
-            pipeline.set(f"carts:key{index}", b"value")
-        pipeline.execute()
-    connection.close()
+    with redis.Redis(port=int(cluster.address(1).rpartition(":")[2])) as connection, Link(cluster.address(1)) as link:
+
+        def measured() -> bool:
+            """A busy node measures only a sample of its requests, so no fixed number of writes is enough."""
+            with connection.pipeline(transaction=False) as pipeline:
+                for index in range(100):
+                    pipeline.set(f"carts:key{index}", b"value")
+                pipeline.execute()
+            return bool(link.document("KV.STALENESS")["ready"])
+
+        eventually("the node has measured enough writes", measured)
     page.until(lambda: page.all("#staleness-1-1"), "every r and w is a row")
     assert len(page.all("#staleness tbody tr")) == 9
     assert page.attribute("staleness-2-2", "data-current") == "true"
