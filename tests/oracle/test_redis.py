@@ -1,34 +1,44 @@
-"""100,000 random commands, half of them new in every run, get the same replies from Quorate and from Redis 7.
+"""100,000 random commands, half of them new with every change, get the same replies from Quorate and from Redis 7.
 
 Half of each are for a node whose buckets have no conflicts, which also has the commands with a condition.
+`make test` runs a sample of 10,000 other commands.
 """
 
 from __future__ import annotations
 
 import os
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
 from tests.oracle.episodes import COMMANDS_EACH, Connect, first_mismatch, random_episode, shortened
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES, REFUSED, REFUSED_ALWAYS
+from tests.sampling import seed_of_the_sources
 
 pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
 COMMANDS = int(os.environ.get("ORACLE_COMMANDS", "100000"))
+SAMPLE_SEED = 8
 KNOWN_SEED = 7
-NEW_SEED = int(os.environ.get("ORACLE_SEED", SystemRandom().getrandbits(32)))
+NEW_SEED = int(os.environ.get("ORACLE_SEED", seed_of_the_sources()))
 
 
-@pytest.mark.parametrize("seed", [KNOWN_SEED, NEW_SEED], ids=["known", "new"])
+@pytest.mark.parametrize(
+    ("seed", "commands"),
+    [
+        pytest.param(SAMPLE_SEED, 5_000, id="sample"),
+        pytest.param(KNOWN_SEED, COMMANDS // 4, id="known", marks=pytest.mark.slow),
+        pytest.param(NEW_SEED, COMMANDS // 4, id="new", marks=pytest.mark.slow),
+    ],
+)
 @pytest.mark.parametrize(("connect", "conflicts"), [("siblings",) * 2, ("none",) * 2], indirect=["connect"])
 def test_random_commands_get_the_replies_of_redis(
-    connect: Connect, conflicts: str, seed: int, caplog: pytest.LogCaptureFixture
+    connect: Connect, conflicts: str, seed: int, commands: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("WARNING", "quorate.audit")  # It has a line for each FLUSHALL.
     random = Random(seed)
     known, refused = (LINES, REFUSED) if conflicts == "siblings" else ([*LINES, *CONDITIONAL], REFUSED_ALWAYS)
-    for number in range(COMMANDS // 4 // COMMANDS_EACH):
+    for number in range(commands // COMMANDS_EACH):
         mismatch = first_mismatch(random_episode(random, known, refused), connect, COMPARED)
         if mismatch is not None:
             shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, COMPARED))

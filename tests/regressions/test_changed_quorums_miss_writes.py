@@ -66,7 +66,7 @@ def check_read(cluster: HoldingCluster, node: int, written: dict[bytes, Any], pr
 
 
 @pytest.mark.parametrize(("before", "after"), CHANGES)
-@pytest.mark.parametrize("deaf", [(), (2,), (4,), (3, 5)])
+@pytest.mark.parametrize("deaf", [(2,), *(pytest.param(deaf, marks=pytest.mark.slow) for deaf in ((), (4,), (3, 5)))])
 def test_no_read_misses_a_write_whatever_version_its_coordinator_goes_by(
     before: str, after: str, deaf: tuple[int, ...]
 ) -> None:

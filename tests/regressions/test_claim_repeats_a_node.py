@@ -19,6 +19,7 @@ from quorate.core.ring.plan import Plan, plan_join, plan_leave, plan_replace, st
 from quorate.core.ring.preference import PreferenceLists
 from quorate.core.ring.ring import Member, Ring
 from quorate.core.ring.transition import StagedRing, next_stage, staged
+from tests.sampling import sampled
 
 N = 3
 
@@ -39,7 +40,7 @@ def assert_placed(owners: list[int], members: list[Member]) -> None:
         assert len({ring.member(number).host for number in replicas}) == min(N, hosts)
 
 
-@pytest.mark.parametrize(("members_per_host", "partitions"), [(1, 64), (2, 128)])
+@pytest.mark.parametrize(("members_per_host", "partitions"), sampled([(1, 64), (2, 128)], every=2))
 def test_no_partition_has_two_replicas_on_one_node_or_host(partitions: int, members_per_host: int) -> None:
     pool = [make_member(number, members_per_host) for number in range(1, 51)]
     owners: list[int] | None = None
@@ -89,7 +90,7 @@ def carried_out(ring: StagedRing, plan: Plan) -> StagedRing:
     return ring
 
 
-@pytest.mark.parametrize("members_per_host", [1, 2])
+@pytest.mark.parametrize("members_per_host", sampled([2, 1], every=2))
 def test_nor_has_it_in_any_stage_of_plans_that_make_one_node_fifty_and_few_again(members_per_host: int) -> None:
     quorums = [Quorum(N, 2, 2)]
     ring = staged(create_ring("c" * 32, [make_member(1, members_per_host)], 64, N))

@@ -14,6 +14,7 @@ from itertools import combinations
 import pytest
 
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from tests.sampling import sampled
 from tests.unit.collecting import lose_hints
 from tests.unit.exchange_cluster import exchange, started
 from tests.unit.small_cluster import SmallCluster
@@ -133,7 +134,7 @@ def compared_by_the_one_that_has_it() -> Moving:
     return _exchanging(0, 1)
 
 
-@pytest.mark.parametrize("through", [0, 1, 2])
+@pytest.mark.parametrize("through", sampled([0, 1, 2], every=3))
 @pytest.mark.parametrize(
     "begin", [being_filled, hints_going_home, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it]
 )

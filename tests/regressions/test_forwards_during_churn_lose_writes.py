@@ -12,6 +12,7 @@ import pytest
 
 from quorate.core.store import MembershipChange
 from tests.regressions.traffic import SlowNetwork, Traffic
+from tests.sampling import sampled
 from tests.unit.membership_cluster import KEYS
 
 HOT_KEYS = [b"hot%d" % index for index in range(10)]
@@ -21,7 +22,7 @@ CHURN = {
 }
 
 
-@pytest.mark.parametrize("seed", (1, 2))
+@pytest.mark.parametrize("seed", sampled((1, 2), every=2))
 @pytest.mark.parametrize("leaving", list(CHURN))
 def test_five_nodes_become_seven_and_five_again(leaving: str, seed: int) -> None:
     cluster = SlowNetwork(5, seed)

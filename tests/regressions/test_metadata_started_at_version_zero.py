@@ -16,6 +16,7 @@ from quorate.core.ring.transition import Stage
 from quorate.core.store import MembershipChange
 from quorate.node.ring.keeper import LEDGER_KEY
 from tests.regressions.traffic import Traffic
+from tests.sampling import sampled
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import DictEngine, Ports
 
@@ -71,7 +72,7 @@ class UnpoweredCluster(MembershipCluster):
         engine.data[LEDGER] = engine.flushed
 
 
-@pytest.mark.parametrize(("stage", "after_ms"), MOMENTS)
+@pytest.mark.parametrize(("stage", "after_ms"), sampled(MOMENTS, every=3))
 @pytest.mark.parametrize("victim", list(VICTIMS))
 def test_whoever_loses_power_in_a_plan_goes_on_where_it_was(victim: str, stage: Stage | None, after_ms: int) -> None:
     cluster = UnpoweredCluster(4)

@@ -43,27 +43,8 @@ def _outcome(*checks: str) -> Outcome:
     return Outcome(1, "", 0, 0, "os", {}, {}, [Violation(check, "seen") for check in checks])
 
 
-RARE = (
-    "a-hint-is-removed-although-it-has-changed",
-    "a-replica-without-memory-votes",
-    "a-store-that-was-set-back-trusts-its-markers",
-    "a-voter-breaks-its-promise",
-    "an-increment-replaces-the-sum-of-another-node",
-    "members-out-of-reach-are-not-asked",
-    "one-region-confirms-a-collection",
-    "regions-are-not-compared",
-    "replicas-that-stay-are-not-filled",
-    "the-earliest-write-wins",
-    "what-a-coordinator-has-missed-is-not-reported",
-    "what-a-put-has-not-replaced-is-not-reported",
-    "writes-go-by-the-w-before",
-)
-"""It takes many seeds to see these: a quarter of the time of all tests that need no processes."""
-
-
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.slow) if name in RARE else name for name in sorted(hunted())]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", sorted(hunted()))
 def test_a_planted_bug_is_found(name: str) -> None:
     mutant = named(name)
     found = hunt(mutant, range(FIRST_SEED, FIRST_SEED + SEEDS_MAX))

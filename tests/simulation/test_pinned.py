@@ -9,6 +9,7 @@ from quorate_testing.sim.run import run
 from tests.simulation.pinned import PINNED, Pinned
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pinned", PINNED, ids=lambda pinned: str(pinned.seed))
 def test_a_seed_that_once_failed_passes(pinned: Pinned) -> None:
     outcome = run(pinned.seed, pinned.options)

@@ -8,11 +8,12 @@ from quorate_testing.sim.faults.kinds import ALL_SET_BACK
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
+from tests.sampling import sampled
 
 SEEDS = range(1, 9)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sampled(SEEDS, every=3))
 def test_regions(seed: int) -> None:
     options = SimOptions(seconds=12, regions=2 + seed % 2)
     outcome = run(seed, options)

@@ -8,6 +8,7 @@ from quorate_testing.sim.cluster import add_counts
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
+from tests.sampling import sampled
 
 OPTIONS = SimOptions(seconds=10, clients=1, keys=1, cold_keys=2, register_clients=5)
 """With all kinds of faults, and hardly any load but this."""
@@ -16,7 +17,7 @@ SEEDS = 30
 SEEDS_PER_TEST = 10
 
 
-@pytest.mark.parametrize("part", range(SEEDS // SEEDS_PER_TEST))
+@pytest.mark.parametrize("part", sampled(range(SEEDS // SEEDS_PER_TEST), every=3))
 def test_keys_are_linearizable(part: int) -> None:
     reached: dict[str, int] = {}
     first = FIRST_SEED + part * SEEDS_PER_TEST

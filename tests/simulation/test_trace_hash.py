@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from quorate_testing.sim.run import SimOptions, run
 
 SEEDS = (1, 2, 3)
@@ -25,6 +27,7 @@ def hashes_in_a_process_of_its_own(hash_seed: str) -> list[str]:
     return finished.stdout.split()
 
 
+@pytest.mark.slow
 def test_equal_seeds_give_equal_traces_across_processes() -> None:
     here = [run(seed, OPTIONS).trace_hash for seed in SEEDS]
     assert hashes_in_a_process_of_its_own("1") == here

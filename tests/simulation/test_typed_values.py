@@ -13,11 +13,12 @@ from quorate_testing.sim.history import History
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
+from tests.sampling import sampled
 
 KEYS = {kind: storage_key(0, BUCKET_CELLS, key) for kind, key in ((COUNTER, b"count"), (HASH, b"hash"), (SET, b"set"))}
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sampled(range(8), every=3))
 def test_no_increment_and_no_member_is_lost_or_doubled(seed: int) -> None:
     options = SimOptions(seconds=15, cell_clients=4)
     outcome = run(seed, options)

@@ -87,6 +87,7 @@ def test_a_region_is_removed_and_leaves_what_it_held(region: list[int]) -> None:
 
 
 @pytest.mark.parametrize("staged", [False, True])
+@pytest.mark.slow
 def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reached_again(staged: bool) -> None:
     """`staged`: it served the clients of a third region, which takes a plan of several stages."""
     lost = (FarWrite, HoldsAsk, Write)
