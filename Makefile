@@ -2,10 +2,13 @@
 # the lock files in requirements/ name.
 #   make run       start a cluster of three nodes on this machine (Ctrl-C stops it)
 #   make quick     check a change in a minute: format, lint, types, unit tests
-#   make test      run the tests, without some slow ones
+#   make test      run the tests on the sources, without the slow ones
+#   make test-slow  run the slow tests: long simulations, planted bugs, faults on real processes
+#   make test-compiled  run the tests of the hot modules again, compiled
+#   make releases  test upgrades from the real releases, which it installs from the git history
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
 #   make lowest    test the client, the CLI and a cluster with the oldest dependencies that pyproject.toml allows
-#   make check     what a change must pass: format, lint, types, and all tests, most of them compiled and as plain Python
+#   make check     what a change must pass, as in CI: format, lint, types, test, test-slow, test-compiled, releases
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
@@ -23,12 +26,16 @@ BIN    := $(VENV)/bin
 # What a cluster needs, and what tests and checks need as well.
 INSTALLED := $(VENV)/.installed
 TOOLS     := $(VENV)/.tools
-# Workers of the test run. The integration tests start whole clusters, so more workers than cores only disturb them.
-JOBS   ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); [ "$$n" -gt 4 ] && echo 4 || echo "$$n")
+# Workers of a test run: two for each core, because tests with real processes spend half their time waiting.
+JOBS   ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); [ "$$n" -gt 4 ] && echo 8 || echo $$((2 * n)))
 ARGS   ?=
-UNIT_TESTS   := tests/unit tests/tools tests/property tests/conformance tests/simulation tests/regressions
-# Of those with real processes, what `make check` runs on the sources as well.
-SOURCE_TESTS := tests/integration/test_client.py tests/integration/test_peer_connections.py tests/integration/test_peer_refusals.py tests/integration/test_peer_newcomers.py
+# Compiled code checks types at run time and handles signals, forks and recursion differently. So these tests run on
+# both builds: those of single modules, those that send bad input, and those of each interface on real processes.
+COMPILED_TESTS := tests/unit tests/conformance tests/oracle \
+  $(filter-out %/test_changing_properties.py %/test_forced_memory.py $(wildcard tests/property/test_ring*.py), \
+    $(wildcard tests/property/test_*.py)) \
+  $(wildcard $(foreach name,corrupt_ forked_ interrupted_ pipelined_ random_bytes_ security_,tests/regressions/test_$(name)*.py)) \
+  $(wildcard $(foreach name,bad_input batches blocked cli collections conditions http_nodes peer_ ranges resp_ unknown_ up,tests/integration/test_$(name)*.py))
 # Of `make sim`: how many seeds, how long each is in virtual seconds, and the first of them (left out: a fresh one).
 SEEDS   ?= 2000
 SECONDS ?= 120
@@ -39,7 +46,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-both test-sources test-compiled foreign lowest check static format docs wheel bench sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-slow test-compiled releases foreign lowest check static format docs wheel bench sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -77,38 +84,43 @@ run: $(INSTALLED)
 	@$(BIN)/python tools/compile.py --background
 	exec $(BIN)/quorate up $(ARGS)
 
-# The tests of a file run in one worker, so that a cluster that they share starts once. Those of `make foreign` need the
-# registries.
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --ignore=tests/foreign
+# The tests of a file run in one worker, so that a cluster that they share starts once. Files start in alphabetical
+# order: the long ones with real processes come first, and the short ones of tests/unit fill the end.
+PARALLEL = $(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# Two folders need the package registries, and have targets of their own.
+PYTEST = $(PARALLEL) --ignore=tests/foreign --ignore=tests/releases
 COMPILED = $(shell $(BIN)/python -c 'from quorate import _compiled; print("yes" if _compiled.COMPILED else "")')
 
-# Each test once, on the sources: compiling would take longer than it saves.
+# On the sources: compiling would take longer than it saves.
 test: $(TOOLS)
 	@QUORATE_PURE=1 $(PYTEST) $(or $(ARGS),-m "not slow")
 
-# What a change must pass: most tests on both builds.
-test-both: test-sources test-compiled
-
-test-sources: $(TOOLS)
-	@$(BIN)/python tools/compile.py --background
-	@QUORATE_PURE=1 $(PYTEST) $(or $(ARGS),$(UNIT_TESTS) $(SOURCE_TESTS))
+# Compiled if there is a C compiler, except for the tests that patch modules. Nearly all of those are in one file.
+test-slow: $(TOOLS) compile
+	@QUORATE_PURE=1 $(PYTEST) --dist worksteal -m "slow and sources"
+	@$(PYTEST) -m "slow and not sources"
 
 test-compiled: $(TOOLS) compile
-	@$(PYTEST) $(or $(ARGS),$(if $(COMPILED),,tests/integration tests/browser))
+	@$(if $(COMPILED),$(PYTEST) $(or $(ARGS),-m "not slow and not sources" $(sort $(COMPILED_TESTS))), \
+	  echo "make: there are no compiled modules to test" >&2; [ "$$CI" != true ])
+
+# The releases are kept in build/releases.
+releases: $(TOOLS)
+	@QUORATE_PURE=1 $(PARALLEL) $(or $(ARGS),tests/releases)
 
 # The packages are kept in build/foreign.
 foreign: $(TOOLS)
 	@QUORATE_PURE=1 $(BIN)/python -m pytest -q tests/foreign $(ARGS)
 
 quick: static
-	@QUORATE_PURE=1 $(PYTEST) -p no:schemathesis $(or $(ARGS),-m "not slow" tests/unit)
+	@QUORATE_PURE=1 $(PYTEST) $(or $(ARGS),-m "not slow" tests/unit)
 
 static: $(TOOLS)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 
-check: static test-both
+check: static test test-slow test-compiled releases
 
 format: $(TOOLS)
 	$(BIN)/ruff format .
