@@ -53,7 +53,17 @@ def extensions() -> list[Extension]:
     found: list[Extension] = mypycify([*MYPY_FLAGS, *paths], multi_file=True, group_name="quorate")
     for extension in found:
         extension.extra_compile_args = C_FLAGS
+    throw_one_argument(Path("build", "misc_ops.c"))
     return found
+
+
+def throw_one_argument(runtime: Path) -> None:
+    """Correct this build's copy of mypyc's runtime, which passes an exception to a coroutine as three arguments.
+
+    Python 3.12 deprecates that. Under `-W error`, a cancelled call of the asynchronous client would raise the warning.
+    """
+    deprecated = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
+    runtime.write_text(runtime.read_text().replace(deprecated, "PyObject_CallOneArg(_m, value)"))
 
 
 class Package(Distribution):

@@ -8,6 +8,9 @@ import pytest
 import quorate.aio
 from tests.unit.client_fakes import FakeCluster
 
+# Applications may turn warnings into errors, and must still get the cancellation. See `throw_one_argument` in setup.py.
+pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
+
 
 def set_latencies(db: Any, address: str, own_ms: float, others_ms: float) -> None:
     """What the client has measured of the node at `address`, and of the others."""
