@@ -82,6 +82,10 @@ def up(tmp_path: Path) -> Iterator[Callable[..., Up]]:
 
 def wait_until_gone(pid: int) -> None:
     """Wait for the end of a process that is no child of ours."""
+    if not hasattr(os, "pidfd_open"):
+        state = f"ps -o stat= -p {pid}"  # Z: it has ended, and its parent has not waited for it.
+        eventually(f"process {pid} ends", lambda: subprocess.getoutput(state).strip()[:1] in ("", "Z"))
+        return
     try:
         descriptor = os.pidfd_open(pid)
     except ProcessLookupError:
