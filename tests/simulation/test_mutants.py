@@ -198,7 +198,7 @@ def test_only_the_checks_that_a_mutant_names_count() -> None:
 def test_a_hunt_ends_with_its_seeds_and_tells_its_progress() -> None:
     told: list[int] = []
     harmless = Mutant(
-        "fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", (), "", print
+        "fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print
     )
     found = hunt(harmless, range(5, 8), on_progress=told.append)
     assert (found.caught_at, found.check, found.seed, told) == (None, "", 7, [1, 2, 3])
