@@ -177,6 +177,19 @@ def test_a_node_that_was_down_while_others_collected_tombstones_finds_out(tmp_pa
     assert not CollectionStamps(collector).missed
 
 
+@pytest.mark.parametrize("detached", [False, True])
+def test_an_upgraded_cluster_has_level_2_and_remembers_its_origin(tmp_path, detached):
+    path = format_1.directory(tmp_path / "n1", CONTENT)
+    if detached:
+        detach(path, "copy", {})
+    else:
+        upgrade(path)
+    cluster = read_cluster_file(path / "cluster.json")
+    assert cluster.feature_level == DataDirectory.look(path)[0].identity().feature_level == 2
+    for metadata in map(of_value, (cluster.founding(), ledger_in(path).ring)):
+        assert (metadata.level, metadata.first_release_names) == (2, True)
+
+
 def test_a_waiting_node_gets_an_id_that_it_can_prove(tmp_path):
     write_document(tmp_path / "candidate.json", {"node_id": "a" * 32, "name": "n4"})
     upgrade(tmp_path)

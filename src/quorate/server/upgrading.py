@@ -28,6 +28,7 @@ from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.first_release import runs_first_release
 from quorate.core.errors import PeerError, StartupError, StorageError
 from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.old_formats.ring import UPGRADED_LEVEL
 from quorate.core.old_formats.store import END, LEDGER_KEY, convert_store, ledger_of
 from quorate.core.ports import Space, Witness
 from quorate.core.ring.metadata import of_value
@@ -68,6 +69,7 @@ def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory
         return
     upgrade = check_upgrade(configuration, directory, ask_peers)
     log.info("upgrading %s from data format 1; the earlier release cannot open it afterwards", directory.path)
+    directory.require_level(UPGRADED_LEVEL)  # From here on, earlier releases refuse the directory.
     try:
         if _has_old_store(directory):
             _convert_store(directory.store_path, upgrade)

@@ -3,10 +3,9 @@
 In data format 1, concurrent writes through one node were events of the same actor. They have to keep that actor: a
 replica that has replaced them says so only by its clock entry for the actor, and so does a client's context.
 
-The encoding of format 2 allows one sibling for each actor, and Quorate 0.1 refuses other records. So such a sibling is
+The encoding of format 2 allows one sibling for each actor, and its decoders refuse other records. So such a sibling is
 encoded under an *alias*: an actor of member 0, which no member has, derived from the sibling's dot. The alias has an
-entry in the clock, where it stays. Decoding gives the sibling its real actor back. Quorate 0.1 sees an ordinary
-sibling of another actor.
+entry in the clock, where it stays. Decoding gives the sibling its real actor back.
 
 New writes never create aliases (`causality.actor.unobstructed`).
 """

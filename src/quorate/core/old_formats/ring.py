@@ -23,6 +23,9 @@ from quorate.core.membership.ring_ledger import LedgerState
 from quorate.core.ring.metadata import of_value
 from quorate.core.ring.ring import Ring
 
+UPGRADED_LEVEL = 2
+"""The feature level after the upgrade. No node can go back to its old program, so none has to stay at level 1."""
+
 _UNSET = {"conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
 """The defaults of format 1, which no command could change."""
 _MEMBER_FIELDS = ("number", "id", "name", "host", "zone", "weight", "peer_address", "client_address", "http_address")
@@ -86,6 +89,8 @@ def _body(ring: dict[str, Any], copies: int, buckets: dict[bytes, dict[str, Any]
             "ring": ring,
             "buckets": {"copies": copies, "buckets": {name: found for name, found in buckets.items() if found}},
             "secrets": [{"secret": _spelling(secret), "membership_key": key.hex()}],
+            "raised_level": UPGRADED_LEVEL,
+            "from_first_release": True,
         }
     )
 

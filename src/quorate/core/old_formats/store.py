@@ -1,7 +1,7 @@
 """A store of data format 1, converted in place.
 
-The ring goes first, in one batch with the other documents: from then on the old release cannot start on the store.
-Records and hints follow in batches. The markers beside them are dropped, so no node continues as an old actor.
+The ring goes first, in one batch with the other documents. Records and hints follow in batches.
+The markers beside them are dropped, so no node continues as an old actor.
 Damaged records and hints stay as they are, and repair replaces them.
 """
 

@@ -67,6 +67,13 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """By name (see `core.users`)."""
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
     """Not encoded at the first level: old and new programs must encode a cluster's first ring to the same bytes."""
+    from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set by the upgrade from data format 1, and not encoded otherwise."""
+
+    @property
+    def first_release_names(self) -> bool:
+        """True if the cluster's applications may use `default:x` as a second name of `x`, as the first release did."""
+        return self.from_first_release is True
 
     @property
     def level(self) -> int:
