@@ -170,8 +170,9 @@ lock: $(RELEASE_TOOLS)
 
 # The lock files have recent versions, so only this tests the lower bounds. It needs the registry.
 LOWEST_INSTALL = $(RELEASE_TOOLS)/bin/uv pip install --quiet --python build/lowest
-LOWEST_TESTS   = $(wildcard $(addprefix tests/unit/test_,client_*.py cli_*.py http_*.py)) \
-  $(patsubst %,tests/unit/test_%.py,certificates envelope message_ranges metadata metrics resp_scripts tls_port) \
+LOWEST_TESTS   = $(addprefix tests/unit/,client cli api/http api/resp/test_scripts.py adapters/test_metrics.py) \
+  $(patsubst %,tests/unit/core/%.py,test_envelope test_message_ranges ring/test_metadata) \
+  $(patsubst %,tests/unit/server/test_%.py,certificates configuration http_listen output tls_port) \
   $(patsubst %,tests/integration/test_%.py,cli client client_tls http_nodes metrics_of_nodes peer_tls)
 
 lowest: $(RELEASE_TOOLS)

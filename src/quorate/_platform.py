@@ -1,7 +1,8 @@
 """The calls and files that differ between operating systems, each with a portable fallback.
 
-No other module may use them (`tests/unit/test_platform_rule.py`). Each function looks for the feature, not for the name
-of the system: conda's Python lacks some calls on Linux too, and a container may have no `/proc` or `/dev/shm`.
+No other module may use them (`tests/unit/repository/test_platform_rule.py`). Each function looks for the feature, not
+for the name of the system: conda's Python lacks some calls on Linux too, and a container may have no `/proc` or
+`/dev/shm`.
 
 A fallback gives the same guarantee as the Linux call, or reports that it does not know. Only optimisations are skipped
 silently.

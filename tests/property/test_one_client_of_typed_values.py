@@ -13,8 +13,8 @@ import pytest
 from quorate.core.cells import COUNTER, HASH
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT, REMOVE, Change
 from quorate.core.store import Failure, PutRequest
+from tests.unit.node.serving.test_cells import TIMEOUT_MS, held
 from tests.unit.small_cluster import SmallCluster
-from tests.unit.test_cells import TIMEOUT_MS, held
 
 FIELDS = (b"a", b"b")
 COMMANDS = ("SET", "DEL", "INCRBY", "INCRBY", "HSET", "HSETNX", "HINCRBY", "HINCRBY", "HDEL", "replace")

@@ -5,7 +5,7 @@ store that it replaces reserved no more epochs since, so no peer noticed anythin
 incarnation again.
 
 Now the machine's memory knows how far a store had come. A store that is not there trusts none of its markers, and takes
-new actors. `tests/unit/test_rocksdb_crash.py` has the same with RocksDB's files.
+new actors. `tests/unit/adapters/test_rocksdb_crash.py` has the same with RocksDB's files.
 """
 
 from __future__ import annotations

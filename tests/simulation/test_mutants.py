@@ -31,7 +31,10 @@ from tests.regressions import test_refilled_disk_missed_writes as refilled_disk
 from tests.regressions import test_restored_voter_votes_again as restored_voter
 from tests.regressions import test_write_ends_on_one_replica as one_replica
 from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst_of_a_put
-from tests.unit import test_missed_collections, test_node, test_registers, test_sloppy_quorum
+from tests.unit.node import test_node
+from tests.unit.node.healing import test_missed_collections
+from tests.unit.node.registers import test_registers
+from tests.unit.node.serving import test_sloppy_quorum
 
 pytestmark = pytest.mark.sources
 
@@ -197,9 +200,7 @@ def test_only_the_checks_that_a_mutant_names_count() -> None:
 
 def test_a_hunt_ends_with_its_seeds_and_tells_its_progress() -> None:
     told: list[int] = []
-    harmless = Mutant(
-        "fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print
-    )
+    harmless = Mutant("fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print)
     found = hunt(harmless, range(5, 8), on_progress=told.append)
     assert (found.caught_at, found.check, found.seed, told) == (None, "", 7, [1, 2, 3])
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.test_compiled import Package
+from tests.unit.package.test_compiled import Package
 
 ROOT = Path(__file__).parents[2]
 SETUP = """

@@ -1,7 +1,7 @@
 """Ranges of what nodes send each other, as types: the decoder refuses a message with anything outside of them.
 
 Each number, text, list and map in a message between nodes has one of these types, and so have those in the records
-that messages carry. `tests/unit/test_message_ranges.py` fails for one that has not. What depends on the ring
+that messages carry. `tests/unit/core/test_message_ranges.py` fails for one that has not. What depends on the ring
 (partitions, keys) is checked in `node.peers.arrivals`.
 
 Invariants:

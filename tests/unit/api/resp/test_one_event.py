@@ -1,0 +1,186 @@
+"""DEL, GETDEL and GETSET beside other clients of the same node: each is one event, so nothing is lost or done twice."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.core.cells import LATEST, SET
+from tests.unit.cluster_client import ClusterClient, server_of
+from tests.unit.node.serving.test_cells import add, assert_equal_copies, increment
+from tests.unit.node.serving.test_cells_lost_and_doubled import behind, stored
+from tests.unit.small_cluster import SmallCluster
+
+
+def clients_of_one_node(count: int) -> tuple[SmallCluster, list[ClusterClient]]:
+    cluster = SmallCluster()
+    server: RespServer = server_of(cluster, 1)
+    return cluster, [ClusterClient(cluster, server) for _ in range(count)]
+
+
+def ask_together(clients: list[ClusterClient], *arguments: str) -> list[object]:
+    for client in clients:
+        client.send(*arguments)
+    return [client.receive() for client in clients]
+
+
+def test_a_token_is_given_to_one_client() -> None:
+    _, clients = clients_of_one_node(5)
+    for _ in range(3):
+        assert clients[0].call("SET", "b:token", "v") == b"OK"
+        assert sorted(map(str, ask_together(clients, "GETDEL", "b:token"))) == ["None"] * 4 + ["b'v'"]
+
+
+@pytest.mark.parametrize("value", [("SET", "b:k", "v"), ("SADD", "b:k", "v"), ("INCR", "b:k")])
+def test_one_client_is_told_that_it_has_deleted_a_key(value: tuple[str, ...]) -> None:
+    cluster, clients = clients_of_one_node(5)
+    clients[0].call(*value)
+    assert sorted(ask_together(clients, "DEL", "b:k")) == [0, 0, 0, 0, 1]  # type: ignore[type-var]
+    assert clients[0].call("EXISTS", "b:k") == 0
+    assert_equal_copies(cluster)
+
+
+@pytest.mark.parametrize("collect", [("GETSET", "b:k", "0"), ("GETDEL", "b:k"), ("SET", "b:k", "0", "GET")])
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_collector_gets_each_increment_once(collect: tuple[str, ...], conflicts: str) -> None:
+    cluster, [collector, *counters] = clients_of_one_node(4)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
+    collected = 0
+    for _ in range(40):
+        for client in counters:
+            client.send("INCR", "b:k")
+        collector.send(*collect)
+        collected += int(collector.receive() or 0)
+        for client in counters:
+            client.receive()
+    assert collected + int(collector.call("GET", "b:k") or 0) == 120
+    assert_equal_copies(cluster)
+
+
+def test_a_node_that_has_missed_increments_collects_them_as_well() -> None:
+    cluster, [client] = clients_of_one_node(1)
+    client.call("SET", "b:k", "100")
+    client.call("INCR", "b:k")
+    behind(cluster, 1, increment())
+    assert client.call("GETSET", "b:k", "0") == b"102"
+    behind(cluster, 1, increment(5))
+    assert client.call("GETDEL", "b:k") == b"5"
+    assert client.call("GETDEL", "b:k") is None
+    assert_equal_copies(cluster)
+
+
+def test_a_node_that_reaches_no_replica_does_them_as_well() -> None:
+    cluster = SmallCluster(size=5)
+    homes, fallbacks = cluster.preference_list(b"k")
+    for home in homes:
+        for fallback in fallbacks:
+            cluster.cut(fallback, home)
+    client = ClusterClient(cluster, server_of(cluster, fallbacks[0]))
+    assert client.call("SET", "b:k", "7") == b"OK"
+    assert client.call("GETDEL", "b:k") == b"7"
+    assert client.call("INCR", "b:k") == 1
+    assert client.call("DEL", "b:k") == 1
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("addition", "read"),
+    [
+        ("INCR b:k", "GET b:new"),
+        ("HINCRBY b:k f 1", "HGET b:new f"),
+        ("ZINCRBY b:k 1 m", "ZSCORE b:new m"),
+        ("SADD b:k {}", "SCARD b:new"),
+    ],
+)
+def test_what_is_added_during_a_rename_stays_and_the_rest_is_moved(addition: str, read: str, conflicts: str) -> None:
+    cluster, [collector, *adding] = clients_of_one_node(4)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
+    adding[0].call(*addition.format("first").split())
+    collected = 0
+    for number in range(20):
+        collector.send("RENAME", "b:k", "b:new")
+        for index, client in enumerate(adding):
+            client.call(*addition.format(f"{number}-{index}").split())
+        assert collector.receive() == b"OK"
+        collected += int(float(collector.call(*read.split())))
+    assert collector.call("RENAME", "b:k", "b:new") == b"OK"
+    assert collected + int(float(collector.call(*read.split()))) == 61
+    assert collector.call("EXISTS", "b:k") == 0
+    assert_equal_copies(cluster)
+
+
+@pytest.mark.parametrize("value", ["0", None])
+@pytest.mark.parametrize("gap_ms", range(6))
+def test_a_reset_through_any_node_leaves_no_earlier_increments(gap_ms: int, value: str | None) -> None:
+    for node in (1, 2, 3):
+        cluster, counters = clients_of_one_node(3)
+        for _ in range(10):
+            counters[0].call("INCR", "b:k")
+        for client in counters:
+            client.send("INCR", "b:k")
+            cluster.world.run(gap_ms)
+        other = ClusterClient(cluster, server_of(cluster, node))
+        other.send(*(("SET", "b:k", value) if value is not None else ("KV.DEL", "b:k")))
+        for client in counters:
+            client.receive()
+            client.call("INCR", "b:k")
+        other.receive()
+        assert int(counters[0].call("GET", "b:k")) <= 6
+        assert_equal_copies(cluster)
+
+
+def test_keys_without_cells_are_deleted_by_the_node_that_is_asked() -> None:
+    cluster, [client] = clients_of_one_node(1)
+    names = [f"b:{number}" for number in range(50)]
+    for name in names:
+        client.call("SET", name, "v")
+    cluster.world.run(10)
+    assert client.call("DEL", *names, "b:none") == 50
+    assert client.call("DEL", *names) == 0
+    assert cluster.counter("forwards") == 0
+    client.call("SADD", names[0], "m")
+    assert client.call("DEL", *names) == 1
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_a_context_protects_the_cells_that_it_has_not_seen(conflicts: str, node: int) -> None:
+    cluster, [client] = clients_of_one_node(1)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
+    other = ClusterClient(cluster, server_of(cluster, node))
+    client.call("SADD", "b:k", "seen")
+    for number in range(3):
+        context = client.call("KV.GET", "b:k")[0].decode()
+        behind(cluster, 1 + number, add(b"missed by one"))
+        client.call("SADD", "b:k", f"new{number}")
+        assert other.call("KV.DEL", "b:k", "CTX", context)
+        assert set(client.call("SMEMBERS", "b:k")) == {b"missed by one", f"new{number}".encode()}
+        assert_equal_copies(cluster)
+
+
+@pytest.mark.parametrize("ahead", [1, 2, 3])
+def test_a_later_value_elsewhere_does_not_cost_them_either(ahead: int) -> None:
+    """With conflicts=lww, a put that loses by time to one that its node has missed needs a second round."""
+    cluster, [client] = clients_of_one_node(1)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
+    client.call("SADD", "b:k", "seen")
+    context = client.call("KV.GET", "b:k")[0].decode()
+    client.call("SADD", "b:k", "new")
+    cluster.ports[ahead].skew_ms = 500
+    if ahead != 1:
+        cluster.cut(1, ahead)
+    ClusterClient(cluster, server_of(cluster, ahead)).call("KV.PUT", "b:k", "later", "CTX", context)
+    cluster.heal(introduced=True)
+    client.call("KV.PUT", "b:k", "last", "CTX", context)
+    assert cluster.counter("puts_in_two_rounds") == (ahead != 1)
+    assert client.call("GET", "b:k") == b"last"
+    assert [cell.name for cell in stored(cluster).cells] == [LATEST, SET + b"new"]
+    assert_equal_copies(cluster)
+
+
+def test_a_large_value_has_as_much_time_as_in_a_set() -> None:
+    cluster, [client] = clients_of_one_node(1)
+    value = "v" * (4 << 20)
+    cluster.delay_ms = {2: 600, 3: 600}
+    assert client.call("SET", "b:k", value) == b"OK"
+    assert client.call("GETSET", "b:k", value) == value.encode()

@@ -1,0 +1,101 @@
+"""KV.RANGE over a store in memory: its options, its two forms of reply, its rights and its order."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.keyspace import slot_of_name
+from quorate.core.limits import KEY_BYTES_MAX
+from tests.unit.api.resp.test_rights import session_of
+from tests.unit.resp_session import Session, command
+
+EVENTS = [f"events:{{alice}}{day:02}" for day in range(1, 8)]
+
+
+def stocked() -> Session:
+    session = Session()
+    for name in EVENTS:
+        session.call("SET", name, name[-2:])
+    session.call("SET", "events:{bob}03", "v")
+    session.call("SET", "{alice}03", "v")
+    return session
+
+
+def names(*numbers: int) -> list[bytes]:
+    return [EVENTS[number - 1].encode() for number in numbers]
+
+
+def test_from_to_and_rev() -> None:
+    session = stocked()
+    assert session.call("KV.RANGE", "events:{alice}") == [b"", names(1, 2, 3, 4, 5, 6, 7)]
+    assert session.call("KV.RANGE", "events:{alice}", "FROM", "03", "TO", "05") == [b"", names(3, 4)]
+    assert session.call("KV.RANGE", "events:{alice}", "TO", "03", "REV") == [b"", names(2, 1)]
+    assert session.call("KV.RANGE", "events:{alice}0", "FROM", "6") == [b"", names(6, 7)]
+    assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}03"]]
+
+
+def test_a_tag_in_the_name_of_the_bucket() -> None:
+    session = Session()
+    for name in ("{alice}:cart", "{alice}:", "{alice}x"):
+        session.call("SET", name, "v")
+    assert session.call("KV.RANGE", "{alice}:") == [b"", [b"{alice}:", b"{alice}:cart"]]
+    assert session.call("KV.RANGE", "{alice}:", "FROM", "c") == [b"", [b"{alice}:cart"]]
+    assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}x"]]
+
+
+def test_a_page_goes_on_where_the_one_before_it_ended() -> None:
+    session = stocked()
+    cursor, found = session.call("KV.RANGE", "events:{alice}", "FROM", "02", "LIMIT", 4, "REV")
+    assert found == names(7, 6, 5, 4)
+    rest = session.call("KV.RANGE", "events:{alice}", "FROM", "02", "LIMIT", 4, "REV", "CURSOR", cursor)
+    assert rest == [b"", names(3, 2)]
+
+
+def test_values_are_what_a_get_replies() -> None:
+    session = stocked()
+    session.call("KV.PUT", EVENTS[1], "beside", "CTX", "")
+    _, entries = session.call("KV.RANGE", "events:{alice}", "TO", "03", "VALUES")
+    assert entries == [[name, session.call("KV.GET", name)] for name in names(1, 2)]
+    assert len(entries[1][1][1]) == 2
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["events"], "only keys that share a tag have an order"),
+        (["events:alice"], "such as {alice}, not 'alice'"),
+        (["events:{}alice"], "only keys that share a tag"),
+        (["events:{alice"], "only keys that share a tag"),
+        (["{alice}", "LIMIT", "1001"], "LIMIT must be from 1 to 1000"),
+        (["{alice}", "FROM", "k" * (KEY_BYTES_MAX + 1)], f"FROM has at most {KEY_BYTES_MAX} bytes"),
+        (["{alice}", "AFTER", "k"], "unknown option 'AFTER'; there are: FROM, TO, LIMIT, REV, VALUES, CURSOR, TIMEOUT"),
+    ],
+)
+def test_wrong_input_is_named(arguments: list[str], message: str) -> None:
+    session = Session()
+    assert message in session.error("KV.RANGE", *arguments)
+    assert session.store.requests == []
+
+
+def test_it_needs_the_right_to_read_the_bucket() -> None:
+    session = session_of()
+    assert session.call("KV.RANGE", "catalog:{shoes}") == [b"", []]
+    assert session.error("KV.RANGE", "payroll:{alice}").startswith("NOPERM user 'shop' may not read bucket 'payroll'")
+
+
+def test_it_includes_what_the_same_connection_has_written_before() -> None:
+    session = Session()
+    session.store.mode = "held"
+    session.receive(command("SET", EVENTS[0], "v") + command("KV.RANGE", "events:{alice}"))
+    assert len(session.store.held) == 1
+    for _ in range(2):
+        session.store.release()
+        session.scheduler.run()
+    assert session.replies() == [b"OK", [b"", names(1)]]
+
+
+def test_cluster_clients_send_it_to_the_replicas_of_its_keys() -> None:
+    session = Session()
+    [[_, _, _, first, last, step, *_]] = session.call("COMMAND", "INFO", "KV.RANGE")
+    assert (first, last, step) == (1, 1, 1)
+    assert slot_of_name(b"events:{alice}") == slot_of_name(names(3)[0])

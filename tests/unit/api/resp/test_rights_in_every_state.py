@@ -1,0 +1,225 @@
+"""Every command of the table, in every state of a connection, by a user who lacks the right to it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from quorate.api.audit import KINDS_MAX
+from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.api.resp.rights import NEEDS, SOURCES
+from quorate.api.resp.scripting.scripts import CHANNEL
+from quorate.api.rights import Need
+from quorate.core.buckets import BucketProperties
+from quorate.core.store import GetRequest, KeysRequest, LifetimeRequest, PutRequest
+from tests.unit.api.resp.test_rights import OPERATORS, key_commands
+from tests.unit.isolated_sessions import SERIALISED, Client, Clients, as_text
+from tests.unit.resp_session import Session, command
+from tests.unit.user_examples import PASSWORD, SHOP, user
+
+Words = tuple[Any, ...]
+ON_BUCKETS: list[Words] = [
+    *[(name, "payroll:news") for name in ("SUBSCRIBE", "SSUBSCRIBE")],
+    *[("PSUBSCRIBE", pattern) for pattern in ("*", "payroll:*", "pay*", "\\payroll:*")],
+    *[(name, "payroll:news", "text") for name in ("PUBLISH", "SPUBLISH")],
+    ("KV.BUCKET", "payroll"),
+    ("KV.KEYS", "payroll"),
+    ("KEYS", "payroll:*"),
+    ("SCAN", 0, "MATCH", "payroll:*"),
+]
+FORBIDDEN: list[Words] = [*key_commands("payroll"), *ON_BUCKETS, *sorted(OPERATORS)]
+USERS = {"shop": SHOP, "anna": user(admin=True)}
+AS_SHOP, AS_ANNA = ("AUTH", "shop", PASSWORD), ("AUTH", "anna", PASSWORD)
+CALL = "return redis.call(unpack(ARGV))"
+PCALL = "return redis.pcall(unpack(ARGV))"
+
+
+def send(session: Session, *commands: Words) -> list[Any]:
+    session.receive(b"".join([command(*words) for words in commands]))
+    return [as_text(reply) for reply in session.replies()]
+
+
+def after(*before: Words) -> Callable[[Session, Words], Any]:
+    return lambda session, words: send(session, *before, words)[-1]
+
+
+def at_exec(session: Session, words: Words) -> Any:
+    """The rights are revoked while the command is queued."""
+    if send(session, AS_ANNA, ("MULTI",), words)[-1] != b"QUEUED":
+        return None
+    session.server.logins.renew({"anna": SHOP})
+    return send(session, ("SET", "carts:ok", 1), ("EXEC",))[-1][0]
+
+
+def behind_a_blocked_pop(session: Session, words: Words) -> Any:
+    send(session, AS_ANNA, ("BLPOP", "carts:empty", 1), words)
+    session.server.logins.renew({"anna": SHOP})
+    session.pass_time(1_000)
+    return as_text(session.replies()[1])
+
+
+def behind_a_write(session: Session, words: Words) -> Any:
+    session.store.mode = "held"
+    send(session, AS_SHOP, ("SET", "carts:ok", 1), words)
+    while session.store.held:
+        session.store.release()
+        session.scheduler.run()
+    return as_text(session.replies()[-1])
+
+
+STATES: dict[str, Callable[[Session, Words], Any]] = {
+    "plain": after(AS_SHOP),
+    "subscribed with RESP2": after(AS_SHOP, ("SUBSCRIBE", "carts:news")),
+    "subscribed with RESP3": after(("HELLO", 3, *AS_SHOP), ("SUBSCRIBE", "carts:news")),
+    "after a refused SELECT": after(AS_SHOP, ("SELECT", 1)),
+    "unordered": after(AS_SHOP, ("KV.CLUSTER", "UNORDERED")),
+    "after AUTH as another user": after(AS_ANNA, AS_SHOP),
+    "after HELLO as another user": after(AS_ANNA, ("HELLO", 2, *AS_SHOP)),
+    "after RESET": after(AS_ANNA, ("SUBSCRIBE", "news"), ("RESET",), AS_SHOP),
+    "queued": after(AS_SHOP, ("MULTI",)),
+    "at EXEC": at_exec,
+    "behind a blocked pop": behind_a_blocked_pop,
+    "behind a write": behind_a_write,
+    "redis.call": lambda session, words: send(session, AS_SHOP, ("EVAL", CALL, 0, *words))[-1],
+    "redis.pcall": lambda session, words: send(session, AS_SHOP, ("EVAL_RO", PCALL, 0, *words))[-1],
+    "a script in a transaction": lambda session, words: send(
+        session, AS_SHOP, ("MULTI",), ("GET", "carts:ok"), ("EVAL", CALL, 1, "carts:ok", *words), ("EXEC",)
+    )[-1][1],
+}
+
+
+def test_the_walk_covers_every_command_that_needs_a_right() -> None:
+    guarded = {entry.name for entry in ALL_COMMANDS.values() if NEEDS.get(entry.name) is not Need.NOTHING}
+    assert guarded == {words[0].lower() for words in FORBIDDEN}
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_every_command_is_refused_and_audited(state: str, caplog: pytest.LogCaptureFixture) -> None:
+    for words in FORBIDDEN:
+        session = Session(password="sesame")
+        session.store.bucket_properties = lambda bucket, after=False: (  # type: ignore[method-assign]
+            SERIALISED if bucket == b"carts" else BucketProperties()
+        )
+        session.server.logins.renew(USERS)
+        caplog.clear()
+        reply = STATES[state](session, words)
+        if reply is None:
+            assert "no_multi" in ALL_COMMANDS[words[0].upper().encode()].flags, words
+            continue
+        assert str(reply).startswith("NOPERM"), words
+        [denied] = [record.getMessage() for record in caplog.records if record.getMessage().startswith("denied")]
+        assert "address=127.0.0.1 " in denied and words[0].lower() in denied, words
+        on_keys = (GetRequest, PutRequest, KeysRequest, LifetimeRequest)
+        assert all(isinstance(one, on_keys) and one.bucket == b"carts" for one in session.store.requests), words
+        assert [one for one in session.store.published if one[0] != CHANNEL] == [], words
+
+
+def logged_in(clients: Clients, name: str = "shop") -> Client:
+    client = clients.client()
+    assert client.call("AUTH", name, PASSWORD) == b"OK"
+    return client
+
+
+COPYING = {
+    "COPY FROM TO": "SET FROM a",
+    "PFMERGE TO FROM": "PFADD FROM a",
+    "ZRANGESTORE TO FROM 0 -1": "ZADD FROM 1 a",
+    **dict.fromkeys([f"S{name}STORE TO FROM" for name in ("INTER", "UNION", "DIFF")], "SADD FROM a"),
+    **dict.fromkeys([f"Z{name}STORE TO 1 FROM" for name in ("INTER", "UNION", "DIFF")], "ZADD FROM 1 a"),
+}
+MOVING = {
+    **dict.fromkeys(("RENAME FROM TO", "RENAMENX FROM TO"), "SET FROM a"),
+    **dict.fromkeys(("LMOVE FROM TO LEFT LEFT", "RPOPLPUSH FROM TO"), "RPUSH FROM a"),
+    "SMOVE FROM TO a": "SADD FROM a",
+}
+"""A command → the command that fills its source."""
+
+
+@pytest.mark.parametrize("text", [*COPYING, *MOVING])
+def test_a_source_needs_the_right_to_read_and_a_changed_key_the_right_to_write(text: str) -> None:
+    assert {one.split()[0].lower() for one in COPYING} == set(SOURCES)
+    clients = Clients()
+    clients.servers[1].logins.renew(USERS)
+    admin, shop = clients.client(), logged_in(clients)
+    for source in ("carts", "catalog", "payroll"):
+        admin.call(*{**COPYING, **MOVING}[text].replace("FROM", f"{source}:from").split())
+
+    def run(source: str, target: str) -> bool:
+        reply = shop.call(*text.replace("FROM", f"{source}:from").replace(" TO", f" {target}:to").split())
+        done = admin.call("DEL", f"{target}:to") == 1
+        assert done != str(reply).startswith("NOPERM")
+        return done
+
+    assert not run("payroll", "carts") and not run("carts", "catalog")
+    assert run("catalog", "carts") == (text in COPYING)
+    assert admin.call("EXISTS", "catalog:from") == 1
+    assert run("carts", "carts")
+
+
+@pytest.mark.parametrize("subscribe", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
+@pytest.mark.parametrize("change", ["revoked", "deleted", "another user"])
+def test_no_message_arrives_after_the_right_has_gone(subscribe: str, change: str) -> None:
+    """Also while an unanswered command keeps the connection open."""
+    clients = Clients()
+    logins = clients.servers[1].logins
+    logins.renew({**USERS, "hr": user(write=("payroll", "carts"))})
+    client, publisher = logged_in(clients, "hr"), clients.client()
+    client.together(("HELLO", 3), (subscribe, "payroll:news"), ("KV.CLUSTER", "UNORDERED"), ("BLPOP", "carts:l", 0))
+    if change == "another user":
+        client.send(AS_SHOP)
+    else:
+        logins.renew({"hr": SHOP} if change == "revoked" else {})
+    publisher.send(("SPUBLISH" if subscribe == "SSUBSCRIBE" else "PUBLISH", "payroll:news", "salaries"))
+    assert "salaries" not in str(client.replies(300))
+    assert client.transport.closed and publisher.replies() == [0]
+
+
+def test_a_pattern_belongs_to_the_bucket_that_it_matches() -> None:
+    """With its escapes, this name is too long for a bucket, and looks like one in the default bucket."""
+    clients = Clients()
+    clients.servers[1].logins.renew({"shop": user(read=("default",))})
+    assert logged_in(clients).call("PSUBSCRIBE", "\\p" * 40 + ":*").startswith("NOPERM")
+
+
+def test_subscribers_do_not_see_the_scripts_of_others() -> None:
+    clients = Clients(3)
+    listener = clients.client(1)
+    listener.call("SSUBSCRIBE", CHANNEL)
+    digest = clients.client(2).call("SCRIPT", "LOAD", "return 'secret'")
+    assert clients.client(1).call("EVALSHA", digest, 0) == b"secret"
+    assert listener.replies() == []
+
+
+def test_a_command_that_waits_for_its_key_loses_revoked_rights() -> None:
+    session = Session(password="sesame")
+    session.server.logins.renew(USERS)
+    session.store.mode = "held"
+    send(session, AS_SHOP, ("SET", "carts:a", 1), ("GET", "carts:a"))
+    session.server.logins.renew({"shop": user()})
+    session.store.release()
+    done, refused = send(session)
+    assert done == b"OK" and refused.startswith("NOPERM")
+
+
+def test_flushall_stops_deleting_when_the_right_is_revoked() -> None:
+    session = Session(password="sesame")
+    session.server.logins.renew(USERS)
+    send(session, AS_SHOP, ("SET", "carts:a", 1))
+    session.store.mode = "held"
+    send(session, ("FLUSHALL",))
+    session.server.logins.renew({"shop": user(read=("carts",))})
+    session.store.mode = "at once"
+    session.store.release()
+    assert send(session, ("GET", "carts:a"))[-1] == b"1"
+
+
+def test_many_different_refusals_do_not_hide_an_address(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.WARNING, "quorate.audit")
+    session = Session(password="sesame")
+    session.server.logins.renew(USERS)
+    send(session, AS_SHOP, *[("GET", f"bucket{number}:key") for number in range(3 * KINDS_MAX)])
+    assert len(caplog.records) <= KINDS_MAX + 1
+    assert all("user=shop address=127.0.0.1" in record.getMessage() for record in caplog.records)

@@ -1,0 +1,112 @@
+"""`quorate bucket`: properties that hold immediately, and those for which data moves first."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from quorate.cli import cluster_link
+from quorate.cli.main import run
+from quorate.core.buckets import BucketProperties
+from quorate.core.ring.succession import UNDER_WAY
+from tests.unit.cli.test_membership import Cluster, bulk, steady, under_way
+
+ONE = BucketProperties(n=1, r=1, w=1)
+THREE = BucketProperties()
+CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 3, "r": 2, "w": 2}}
+
+
+class Buckets(Cluster):
+    """One bucket, asked about and changed; `told` is told answer by answer, the last one again and again."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.told: list[dict[str, Any] | str] = [THREE.becoming(THREE)]
+
+    def answer(self, index: int, command: list[bytes]) -> bytes:
+        if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
+            found = self.told.pop(0) if len(self.told) > 1 else self.told[0]
+            return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else bulk(found)
+        return super().answer(index, command)
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
+    monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
+    found = Buckets()
+    yield found
+    for node in found.nodes:
+        node.close()
+
+
+def call(cluster: Buckets, *arguments: str) -> int:
+    return run(["bucket", *arguments, "--node", cluster.nodes[0].address])
+
+
+def test_a_change_in_force_is_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+    assert call(cluster, "set", "carts", "ttl=9", "durability=os") == 0
+    assert cluster.nodes[0].commands == [[b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]]
+    assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [("lww", "only the one written last"), ("siblings", "are kept from now on"), ("none", "only the latest is kept")],
+)
+def test_what_happens_to_siblings_is_said(
+    value: str, text: str, cluster: Buckets, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert call(cluster, "set", "carts", f"conflicts={value}") == 0
+    assert text in capfd.readouterr().err
+
+
+def test_the_end_of_a_change_that_moves_data_is_waited_for(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.told = [ONE.becoming(THREE), THREE.becoming(THREE)]
+    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), under_way(3, "p", "read new", left=0), steady(4)]
+    assert call(cluster, "set", "carts", "n=3") == 0
+    assert capfd.readouterr().out.startswith("n=3\n")
+    assert len(cluster.sent(b"KV.BUCKET")) == 2
+
+
+def test_without_waiting_it_says_what_the_bucket_becomes(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.told = [ONE.becoming(THREE)]
+    assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
+    assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
+    said = capfd.readouterr()
+    assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 when data has moved" in said.err
+
+
+def test_a_change_that_was_taken_back_is_no_success(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.told = [ONE.becoming(THREE), ONE.becoming(ONE)]
+    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(3)]
+    assert call(cluster, "set", "carts", "n=3") == 1
+    assert "was taken back" in capfd.readouterr().err
+
+
+def test_another_change_is_waited_for_and_wrong_input_is_not(
+    cluster: Buckets, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.told = [f"{UNDER_WAY} p is under way", THREE.becoming(THREE)]
+    cluster.transfers = [under_way(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
+    assert call(cluster, "set", "carts", "n=3") == 0
+    assert "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2" in capfd.readouterr().err
+    cluster.told, cluster.transfers = ["n must be a whole number"], [under_way(2, "p")]
+    assert call(cluster, "set", "carts", "n=many") == 1
+    assert "n must be a whole number" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "arguments", [["set", "carts"], ["set", "carts", "n"], ["show"], ["show", "carts", "--defaults"], ["set", "n=3"]]
+)
+def test_wrong_usage_is_refused_before_anything_is_asked(cluster: Buckets, arguments: list[str]) -> None:
+    assert call(cluster, *arguments) == 2
+    assert cluster.nodes[0].commands == []
+
+
+def test_the_defaults_are_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+    assert call(cluster, "show", "--defaults", "--json") == 0
+    assert json.loads(capfd.readouterr().out)["n"] == 3
+    assert cluster.nodes[0].commands == [[b"KV.DEFAULTS"]]

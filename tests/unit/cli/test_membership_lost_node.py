@@ -1,0 +1,96 @@
+"""join, leave and their kin when the node that was asked dies, against nodes that answer from a script."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.cli import cluster_link, member_changes
+from tests.unit.cli import test_membership
+from tests.unit.cli.test_membership import Cluster, call, steady, under_way
+
+cluster = test_membership.cluster
+
+
+def test_the_node_that_was_asked_may_go_away(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1", left=0), under_way(3, "p1", "read new"), steady(4)]
+    begun = cluster.commit
+
+    def commit(command: list[bytes]) -> bytes:
+        cluster.dies_at = (0, b"KV.TRANSFERS")
+        return begun(command)
+
+    cluster.commit = commit  # type: ignore[method-assign]
+    cluster.names = cluster.names_after = ["n1", "n2", "n3"]
+    cluster.names_after = ["n2", "n3"]
+    assert call(cluster, "leave", "n1", "--yes") == 0
+    assert cluster.dead == {0}
+    assert any(command[0] == b"KV.TRANSFERS" for node in cluster.nodes[1:] for command in node.commands)
+    assert "done: n1 leaves" in capfd.readouterr().out
+
+
+def test_the_node_that_was_asked_may_go_away_before_the_plan_is_begun(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    cluster.dies_at = (0, b"KV.PLAN")
+    assert call(cluster, "join", "n4", "--yes") == 0
+    assert cluster.dead == {0}
+    assert "done: n4 joins" in capfd.readouterr().out
+
+
+def test_the_node_that_was_asked_may_go_away_while_the_operator_thinks(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nothing was sent to it, so another member is told to begin."""
+    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    gone = cluster.nodes[0]
+    gone.last_words = b"KV.PLAN"
+
+    def answer(prompt: str) -> str:
+        gone.close()
+        gone.close = lambda: None  # type: ignore[method-assign]
+        return "y"
+
+    monkeypatch.setattr(member_changes, "check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr("click.termui.visible_prompt_func", answer)
+    assert call(cluster, "join", "n4") == 0
+    assert cluster.commits == [b"p1"]
+
+
+@pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
+def test_the_node_that_was_asked_may_go_away_with_the_commit(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
+) -> None:
+    """The operator was told that no node answers, and to start a cluster. The others know what has become of it."""
+    cluster.dead = set() if others else {1, 2}
+    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    commit = cluster.commit
+
+    def last_words(command: list[bytes]) -> bytes:
+        cluster.dead.add(0)
+        if begun:
+            commit(command)
+        return b""
+
+    cluster.commit = last_words  # type: ignore[method-assign]
+    assert call(cluster, "join", "n4", "--yes") == (0 if begun else 6)
+    said = capfd.readouterr()
+    assert "done: n4 joins" in said.out if begun else "the command may have taken effect" in said.err
+
+
+def test_nobody_left_to_look_on_through(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster_link, "PATIENCE_S", 0.0)
+    cluster.transfers = [under_way(2, "p1")]
+    for index in range(3):
+        cluster.dead.add(index)
+    cluster.dead.remove(0)
+    members = cluster.members
+
+    def last_words(command: list[bytes]) -> bytes:
+        cluster.dead.add(0)
+        return members(command)
+
+    cluster.members = last_words  # type: ignore[method-assign]
+    assert call(cluster, "transfers", "--watch") == 5

@@ -1,0 +1,117 @@
+"""What the command line says about regions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.cli.bucket import property_texts
+from quorate.cli.regions import column, print_regions, regions_behind
+from quorate.cli.ring import print_ring
+from quorate.cli.show import print_replicas
+from quorate.cli.staleness import print_staleness
+from quorate.core.buckets import BucketProperties, BucketSettings
+from tests.unit.cli.test_membership import Cluster, call, cluster
+
+__all__ = ["cluster"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["join"], "Missing argument 'NODE'"),
+        (["leave", "n1", "--region", "us"], "not both"),
+        (["relocate", "n1", "--region", "us"], "a node cannot change its region"),
+    ],
+)
+def test_wrong_ways_to_name_nodes_and_regions(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str], arguments: list[str], message: str
+) -> None:
+    assert call(cluster, *arguments, "--plan-only") == 2
+    assert message in capfd.readouterr().err
+    assert not cluster.sent(b"KV.PLAN")
+
+
+def test_a_region_that_joins_is_named_with_its_nodes(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.consequences = ["us gets a copy of all data"]
+    assert call(cluster, "join", "--region", "us", "--plan-only") == 0
+    out = capfd.readouterr().out
+    assert "region us joins: n4" in out
+    assert "us gets a copy of all data" in out
+
+
+def behind(delay_ms: float | None = None, hints: int = 0, hints_s: float = 0.0) -> dict[str, Any]:
+    return {"delay_ms": delay_ms, "hints": hints, "hints_s": hints_s}
+
+
+REGIONS = [
+    {"region": "eu", "nodes": 3, "up": 3, "behind": {"us": behind(81.4)}},
+    {"region": "us", "nodes": 3, "up": 2, "behind": {"eu": behind(80.0, 3400, 720.0)}},
+]
+
+
+def test_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[str]) -> None:
+    print_regions({"regions": REGIONS})
+    rows = [line.split() for line in capfd.readouterr().out.splitlines()]
+    assert ["region", "nodes", "up", "behind", "eu", "behind", "us"] in rows
+    assert ["eu", "3", "of", "3", "–", "81", "ms"] in rows
+    assert ["us", "2", "of", "3", "12.0", "min,", "3400", "writes", "–"] in rows
+    assert regions_behind({"regions": REGIONS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
+
+
+def test_where_there_is_one_region_no_table_names_it(capfd: pytest.CaptureFixture[str]) -> None:
+    print_regions({"members": []})
+    assert capfd.readouterr().out == "" and regions_behind({}) == []
+    assert column([{"name": "n1"}, {"name": "n2"}]) == ()
+    assert column([{"name": "n1", "region": "eu"}, {"name": "n2"}]) == ("region",)
+
+
+def test_where_a_key_is_names_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
+    replicas = [{"node": "n1", "region": "eu", "state": "absent"}, {"node": "n4", "region": "us", "state": "absent"}]
+    document = {"slot": 1, "partition": 0, "preference_list": ["n1"], "fallbacks": [], "replicas": replicas}
+    print_replicas(document)
+    assert ["n4", "us", "absent"] in [line.split()[:3] for line in capfd.readouterr().out.splitlines()]
+    for replica in replicas:
+        del replica["region"]
+    print_replicas(document)
+    assert "region" not in capfd.readouterr().out
+
+
+def test_the_shares_of_a_ring_are_those_within_each_region(capfd: pytest.CaptureFixture[str]) -> None:
+    members = [
+        {"name": name, "number": number, "region": region, "weight": 1, "zone": "", "host": "h", "id": "f"}
+        for number, (name, region) in enumerate([("n1", "eu"), ("n2", "us"), ("n3", "us")], 1)
+    ]
+    document = {"cluster_id": "c", "version": 1, "members": members, "owners": [1, 1], "further": {"us": [2, 3]}}
+    print_ring(document)
+    rows = [line.split()[:5] for line in capfd.readouterr().out.splitlines()]
+    assert ["n1", "eu", "2", "100.0%", "100.0%"] in rows
+    assert ["n3", "us", "1", "50.0%", "100.0%"] in rows
+
+
+def test_a_bucket_is_shown_as_it_is_set() -> None:
+    properties = BucketSettings(w="each", regions="eu,us").over(BucketProperties())
+    assert property_texts(msgspec.to_builtins(properties))[:3] == ["n=3", "r=2", "w=each"]
+    assert "regions=eu,us" in property_texts(msgspec.to_builtins(properties))
+    plain = " ".join(property_texts(msgspec.to_builtins(BucketProperties())))
+    assert plain == "n=3 r=2 w=2 conflicts=siblings ttl=0 durability=os strict=false"
+
+
+def test_freshness_holds_within_a_region(capfd: pytest.CaptureFixture[str]) -> None:
+    document = {
+        "bucket": None,
+        "seen_by": "n1",
+        "n": 3,
+        "r": 2,
+        "w": 2,
+        "ready": False,
+        "reason": "not enough",
+        "measured": {"writes": 1, "reads": 2, "window_s": 9.0},
+        "region": "eu",
+        "regions": {"us": behind(81.4), "ap": behind()},
+    }
+    print_staleness(document)
+    text = "This holds within eu. Other regions have a write after: us 81 ms. Not measured yet: ap."
+    assert text in capfd.readouterr().out

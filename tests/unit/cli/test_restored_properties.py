@@ -1,0 +1,84 @@
+"""Which bucket properties of a backup a cluster gets, and which of its own it keeps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.cli import cluster_link
+from quorate.cli.cluster_link import ClusterLink
+from quorate.cli.restored_properties import restore_properties
+from quorate.core.buckets import BucketSettings, BucketTable
+from tests.unit.cli.test_commands import ScriptedNode
+from tests.unit.cli.test_membership import bulk
+
+TABLE = BucketTable(
+    defaults=BucketSettings(strict=True),
+    buckets={b"pay": BucketSettings(w=3, conflicts="lww"), b"my carts": BucketSettings(ttl=60, strict=False)},
+)
+
+
+class Cluster(ScriptedNode):
+    """A node that shows and changes the properties in `table`."""
+
+    def __init__(self) -> None:
+        super().__init__(self.reply_to)
+        self.table = BucketTable()
+
+    def reply_to(self, command: list[bytes]) -> bytes:
+        if command[0] == b"KV.BUCKETS":
+            found = self.table.all_properties()
+            return bulk({name.decode(): msgspec.to_builtins(found[name]) for name in found if name})
+        bucket, changes = (b"", command[1:]) if command[0] == b"KV.DEFAULTS" else (command[1], command[2:])
+        texts = dict(change.decode().split("=") for change in changes)
+        self.table = self.table.changed(bucket, texts)
+        return bulk(msgspec.to_builtins(self.table.properties(bucket)))
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
+    made = Cluster()
+    yield made
+    made.close()
+
+
+def restore(cluster: Cluster, empty: bool, *names: bytes) -> None:
+    source, target = names or (b"", b"")
+    with ClusterLink(cluster.address, None) as link:
+        restore_properties(TABLE, source, target, empty, link)
+
+
+def settings(cluster: Cluster) -> Any:
+    return cluster.table.defaults, cluster.table.buckets
+
+
+def test_an_empty_cluster_gets_all(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    restore(cluster, True)
+    assert settings(cluster) == (TABLE.defaults, TABLE.buckets)
+    restore(cluster, False)
+    assert capfd.readouterr() == ("", ""), "an interrupted restore is continued without a word about them"
+
+
+def test_a_cluster_with_data_keeps_what_it_has_set(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.table = BucketTable(buckets={b"my carts": BucketSettings(ttl=9)})
+    restore(cluster, False)
+    pay = TABLE.buckets[b"pay"]
+    assert settings(cluster) == (BucketSettings(), {b"my carts": BucketSettings(ttl=9), b"pay": pay})
+    lines = capfd.readouterr().err.splitlines()
+    assert len(lines) == 4
+    assert lines[0].startswith("the defaults: not changed.")
+    assert lines[0].endswith("quorate bucket set --defaults strict=true")
+    assert lines[1:3] == [f"bucket pay: {text} was set, as in the backup" for text in ("conflicts=lww", "w=3")]
+    assert lines[3].endswith("quorate bucket set 'my carts' ttl=60")
+
+
+def test_a_bucket_under_another_name(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    restore(cluster, False, b"pay", b"before")
+    restore(cluster, True, b"carts", b"plain")
+    assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]})
+    restore(cluster, True, b"my carts", b"before")
+    assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]}), "although it is empty"

@@ -1,0 +1,45 @@
+"""A user who lacks admin rights gets one message, which names the command, not a request that it makes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from quorate.cli.main import run
+from tests.unit.cli.test_commands import ScriptedNode
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments"),
+    [
+        ("bucket set", ["carts", "ttl=100"]),
+        ("members", []),
+        ("status", []),
+        ("hints", []),
+        ("staleness", []),
+        ("transfers", []),
+        ("repair", []),
+        ("backup", ["/backups"]),
+        ("abort", []),
+        ("secret rotate", []),
+        ("leave", ["n1", "--yes"]),
+    ],
+)
+def test_the_message_names_the_command_and_the_right(
+    command: str, arguments: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
+    def script(request: list[bytes]) -> bytes:
+        if request == [b"KV.RING"]:
+            body = json.dumps({"members": [{"name": name, "client_address": node.address} for name in ("n1", "n2")]})
+            return b"$%d\r\n%b\r\n" % (len(body), body.encode())
+        return b"-NOPERM user 'shop' is no admin, and '%b' with these arguments is for admins\r\n" % request[0].lower()
+
+    node = ScriptedNode(script)
+    try:
+        assert run([*command.split(), *arguments, "--node", node.address]) == 1
+    finally:
+        node.close()
+    out, err = capfd.readouterr()
+    shown = "backup create" if command == "backup" else command
+    assert (out, err) == ("", f"error: `quorate {shown}` needs admin rights, which user 'shop' does not have\n")

@@ -1,0 +1,82 @@
+"""An asynchronous client whose event loop is busy: that uses up no time of its calls."""
+
+import asyncio
+from time import sleep
+
+import pytest
+
+import quorate.aio
+from quorate.client import streams
+from quorate.client.commands import ping_command, put_command
+from quorate.client.streams import Traffic
+from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
+from tests.unit.client.test_streams import connection_of, turn
+from tests.unit.client_fakes import FakeCluster, options
+
+TIMEOUT_MS = 4_000
+"""Time enough for thousands of calls on a machine that has other work."""
+
+
+def keep_busy() -> None:
+    """A turn of the loop that takes longer than calls have."""
+    sleep(1.05 * TIMEOUT_MS / 1000)
+
+
+@pytest.mark.slow
+def test_a_busy_loop_uses_up_no_time_of_calls() -> None:
+    """Ten thousand calls may take the loop longer to start than each of them has time."""
+
+    async def main(cluster: FakeCluster) -> None:
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
+            for connected in (True, False):
+                if not connected:
+                    for node in db._calls._session.router.nodes.values():
+                        node.renew()
+                bucket = db.bucket(f"b{connected:d}")
+                calls = [asyncio.create_task(bucket.put(f"k{n}", n)) for n in range(2 * CALLS_IN_FLIGHT_MAX)]
+                await turn()
+                keep_busy()
+                await asyncio.gather(*calls)
+
+    with FakeCluster(1) as cluster:
+        asyncio.run(main(cluster))
+        assert len(cluster.values) == 4 * CALLS_IN_FLIGHT_MAX
+
+
+@pytest.mark.parametrize("repeated", [False, True])
+def test_what_leaves_late_is_dated_when_it_leaves(repeated: bool) -> None:
+    async def main() -> None:
+        connection, transport = connection_of(Traffic())
+        now = streams.now_ms()
+        made_ms = now - 5_000.0
+        put = put_command(b"b", "k", b"v", 10**18, None, None, None, None, None, False)
+        put.may_be_done = repeated
+        answers = [
+            connection.send(command.payload(100.0, made_ms), 100.0, made_ms) for command in (put, ping_command())
+        ]
+        connection.flush()
+        left, ping = transport.writes[0].rsplit(b"*", 1)
+        assert ping == b"1\r\n$4\r\nPING\r\n"
+        limit, date = left.split()[-1].split(b"@")
+        assert int(limit) == 90
+        assert int(date.removesuffix(b":2")) >= int(now)
+        connection.expire(now + 99.0)
+        assert not any(answer.done() for answer in answers)
+
+    asyncio.run(main())
+
+
+def test_the_time_in_line_does_not_count_for_the_write_of_an_update() -> None:
+    async def main(cluster: FakeCluster) -> None:
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
+            bucket = db.bucket("b")
+            updates = [asyncio.create_task(bucket.update(f"k{n}", lambda _: 1)) for n in range(CALLS_IN_FLIGHT_MAX + 1)]
+            await turn()
+            keep_busy()
+            await updates[-1]
+            await asyncio.gather(*updates)
+
+    with FakeCluster(1) as cluster:
+        asyncio.run(main(cluster))
+        (last,) = (put for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k%d" % CALLS_IN_FLIGHT_MAX)
+        assert int(options(last, 3)[b"TIMEOUT"].split(b"@")[0]) > ATTEMPT_TIMEOUT_MIN_MS

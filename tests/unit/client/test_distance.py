@@ -1,0 +1,160 @@
+"""Both clients, and nodes that are far away: whatever the distance, default settings do."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.client import asynchronous_calls, streams
+from quorate.client.commands import put_command
+from quorate.client.routing import FAR_MS, Node, Router
+from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS
+from tests.long_lines import LongLines
+from tests.unit.client.test_routing import ring_of, router_of
+from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, options
+from tests.unit.client_flavours import connected
+
+ONE_WAY_MS = 100
+ROUND_TRIP_MS = 2 * ONE_WAY_MS
+both = pytest.mark.parametrize("flavour", ["sync", "async"])
+
+
+def move_away(cluster: FakeCluster, lines: LongLines) -> list[str]:
+    """From now on clients reach the nodes over long lines only; gives their addresses."""
+    addresses = [lines.to(node.address, ONE_WAY_MS) for node in cluster.nodes]
+    members = [
+        msgspec.structs.replace(member, client_address=address)
+        for member, address in zip(cluster.ring.members, addresses, strict=True)
+    ]
+    cluster.ring = msgspec.structs.replace(cluster.ring, members=members)
+    return addresses
+
+
+async def in_one_attempt(cluster: FakeCluster, bucket: Any, keys: range) -> None:
+    before = len(cluster.sent(b"KV.PUT"))
+    for key in keys:
+        await bucket.put(f"k{key}", key)
+    assert len(cluster.sent(b"KV.PUT")) == before + len(keys)
+
+
+def fall_silent_at_a_put(cluster: FakeCluster) -> list[FakeNode]:
+    """The node that gets the next put never answers anything again; gives a list that will name it."""
+    silent: list[FakeNode] = []
+
+    def script_of(node: FakeNode) -> Script:
+        def script(arguments: list[bytes]) -> object:
+            if not silent and arguments[0] == b"KV.PUT":
+                silent.append(node)
+            return HANG if node in silent else None
+
+        return script
+
+    for node in cluster.nodes:
+        node.script = script_of(node)
+    return silent
+
+
+@both
+def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -> None:
+    async def main(cluster: FakeCluster, addresses: list[str]) -> None:
+        async with connected(flavour, ",".join(addresses)) as db:
+            bucket = db.bucket("b")
+            await in_one_attempt(cluster, bucket, range(3))
+            silent = fall_silent_at_a_put(cluster)
+            await bucket.put("k", "a second attempt")
+            assert len(silent) == 1
+            await in_one_attempt(cluster, bucket, range(3, 5))
+
+    with LongLines() as lines, FakeCluster(3) as cluster:
+        asyncio.run(main(cluster, move_away(cluster, lines)))
+
+
+@pytest.mark.sources
+def test_a_retry_needs_no_more_room_than_its_call_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The silent node owes an answer for much longer than the call has time."""
+
+    async def main(cluster: FakeCluster) -> None:
+        async with connected("async", cluster.seeds, timeout_ms=1_500) as db:
+            silent = fall_silent_at_a_put(cluster)
+            await db.bucket("b").put("k", 1)
+            assert len(silent) == 1
+
+    for module in (asynchronous_calls, streams):
+        monkeypatch.setattr(module, "CALLS_IN_FLIGHT_MAX", 1)
+    with FakeCluster(3) as cluster:
+        asyncio.run(main(cluster))
+
+
+@both
+def test_a_far_node_gets_the_time_that_the_way_leaves(flavour: str) -> None:
+    """Else it might begin a write that the client has given up, and whose retry another node has done."""
+
+    async def main(cluster: FakeCluster, addresses: list[str]) -> None:
+        async with connected(flavour, addresses[0]) as db:
+            await db.bucket("b").put("k", 1, timeout_ms=1_000)
+            (arguments,) = cluster.sent(b"KV.PUT")
+            limit_ms = int(options(arguments, 3)[b"TIMEOUT"].partition(b"@")[0])
+            assert limit_ms <= 1_000 - ROUND_TRIP_MS
+
+    with LongLines() as lines, FakeCluster(1) as cluster:
+        asyncio.run(main(cluster, move_away(cluster, lines)))
+
+
+def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
+    source = Node("127.0.0.1:7401")
+    source.distance_ms = distance_ms
+    router: Router[Node] = Router(Node)
+    router.install(ring_of([1, 2, 3]), source)
+    return router
+
+
+def test_members_that_a_far_node_tells_of_are_connected_before_calls_use_them() -> None:
+    first, *others = far_router().nodes.values()
+    assert not first.in_doubt and all(node.in_doubt for node in others)
+    assert {node.distance_ms for node in others} == {ROUND_TRIP_MS}, "they are presumed to be as far away"
+    assert not any(node.in_doubt for node in far_router(FAR_MS - 1).nodes.values())
+
+
+def test_two_silent_nodes_leave_time_for_a_third_however_far_it_is() -> None:
+    command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
+    for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
+        router = far_router(distance_ms)
+        remaining_ms: float = REQUEST_TIMEOUT_DEFAULT_MS
+        useful = 0
+        for attempts, node in enumerate(router.nodes.values()):
+            node.latency_ms = distance_ms
+            attempt_ms = router.attempt_ms(node, command, REQUEST_TIMEOUT_DEFAULT_MS, remaining_ms, attempts)
+            assert 0 <= attempt_ms <= remaining_ms
+            remaining_ms -= attempt_ms
+            useful += attempt_ms >= distance_ms + ATTEMPT_TIMEOUT_MIN_MS
+        assert useful == (2 if distance_ms == 300.0 else 3)
+
+
+def test_no_call_is_spent_on_finding_out_that_a_far_node_is_still_far() -> None:
+    router = router_of(ring_of([1, 2, 3]))
+    far, *near = replicas = router.replicas(b"b", 0)
+    far.distance_ms = ROUND_TRIP_MS
+    far.observe(ROUND_TRIP_MS)
+    for second in range(1, 1_000):
+        for node in near:
+            node.observe(1.0)
+        router.fade(1_000.0 * second)
+        assert router.pick(replicas) is not far
+    far.observe(2.0)
+    assert far.distance_ms == 2.0, "a quick reply shows that it has come nearer"
+
+
+def test_probes_become_more_patient_for_the_node_may_be_far_away() -> None:
+    node = Node("127.0.0.1:1")
+    patience = []
+    for _ in range(9):
+        node.doubt(0.0)
+        patience.append(node.probe_ms())
+    assert patience[0] == PROBE_TIMEOUT_MS and patience[-1] == 4 * PROBE_TIMEOUT_MS
+
+
+def test_another_loop_or_process_knows_the_distances() -> None:
+    router = far_router()
+    next(iter(router.nodes.values())).distance_ms = 7.0
+    assert [node.distance_ms for node in router.renewed().nodes.values()] == [7.0, ROUND_TRIP_MS, ROUND_TRIP_MS]

@@ -1,0 +1,37 @@
+"""A node without room refuses writes. What makes room goes on: handing over, and deleting what others keep now."""
+
+from __future__ import annotations
+
+from tests.unit.node.ring.test_join import JOIN, joining
+from tests.unit.small_cluster import SmallCluster
+
+
+def fill_disks(cluster: SmallCluster, *numbers: int) -> None:
+    for number in numbers:
+        cluster.engines[number].free = 0.01
+    cluster.world.run(3_000)
+    assert all(cluster.nodes[number].fence.reason for number in numbers)
+
+
+def test_a_new_node_relieves_members_whose_disks_are_full() -> None:
+    cluster = joining()
+    fill_disks(cluster, 1, 2, 3)
+    before = {number: len(cluster.held(number)) for number in (1, 2, 3)}
+    cluster.begin(1, JOIN)
+    cluster.world.run(300_000)
+    assert cluster.stage(1) is None, "the change is complete"
+    assert cluster.held(4)
+    for number in (1, 2, 3):
+        assert len(cluster.held(number)) < before[number], "it has deleted what it no longer replicates"
+
+
+def test_a_full_fallback_hands_over_its_hints() -> None:
+    cluster = SmallCluster(4)
+    homes, fallbacks = cluster.preference_list(b"k")
+    cluster.kill(homes[2])
+    cluster.put(homes[0], b"k", b"v")
+    assert cluster.hints() == {fallbacks[0]: {homes[2]: 1}}
+    fill_disks(cluster, fallbacks[0])
+    cluster.come_back(homes[2])
+    cluster.world.run(60_000)
+    assert cluster.hints() == {}

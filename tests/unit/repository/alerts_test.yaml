@@ -1,0 +1,140 @@
+# Tests of deploy/alerts.yaml: promtool test rules tests/unit/repository/alerts_test.yaml
+rule_files: [../../../deploy/alerts.yaml]
+evaluation_interval: 1m
+
+tests:
+  - name: One request in twenty fails.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_requests_total{job="quorate", instance="a", kind="put", result="ok"}', values: 0+95x20}
+      - {series: 'quorate_requests_total{job="quorate", instance="b", kind="put", result="unknown"}', values: 0+5x20}
+      - {series: 'quorate_requests_total{job="quorate", instance="a", kind="get", result="ok"}', values: 0+99x20}
+      - {series: 'quorate_requests_total{job="quorate", instance="a", kind="get", result="not_found"}', values: 0+99x20}
+    alert_rule_test:
+      - {alertname: QuorateRequestsFail, eval_time: 4m}
+      - alertname: QuorateRequestsFail
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, kind: put}
+            exp_annotations: {summary: 5% of all put requests fail}
+
+  - name: A node does not respond.
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x10}
+      - {series: 'up{job="quorate", instance="b"}', values: 1x3 0x10}
+      - {series: 'up{job="another", instance="c"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: QuorateNodeDown, eval_time: 3m}
+      - alertname: QuorateNodeDown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: b}
+            exp_annotations: {summary: b does not respond}
+
+  - name: The clock of node b is two seconds ahead of that of Prometheus, which begins at 0.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_time_seconds{job="quorate", instance="a"}', values: 0+60x10}
+      - {series: 'quorate_time_seconds{job="quorate", instance="b"}', values: 2+60x10}
+    alert_rule_test:
+      - alertname: QuorateClockWrong
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: b}
+            exp_annotations: {summary: The clock of b differs from that of Prometheus by 2s}
+
+  - name: The certificate of node b expires in six days and a half; the clock of Prometheus begins at 0.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_certificate_expires_seconds{job="quorate", instance="a"}', values: 864000x100}
+      - {series: 'quorate_certificate_expires_seconds{job="quorate", instance="b"}', values: 566400x100}
+    alert_rule_test:
+      - alertname: QuorateCertificateExpires
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: b}
+            exp_annotations: {summary: The certificate of b expires in 6d 12h 0m 0s}
+
+  - name: Node a can reach neither n2, which runs, nor n3, which does not.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_build_info{job="quorate", instance="a", node="n1", version="1"}', values: 1x10}
+      - {series: 'quorate_build_info{job="quorate", instance="b", node="n2", version="1"}', values: 1x10}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n2"}', values: 0x10}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n3"}', values: 0x10}
+      - {series: 'quorate_peer_up{job="quorate", instance="b", peer="n1"}', values: 1x10}
+    alert_rule_test:
+      - alertname: QuorateNodesDisconnected
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a, peer: n2}
+            exp_annotations: {summary: "a cannot reach n2, which runs"}
+
+  - name: Hints for n2 stay although it is up; those for n3 wait for it.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_hints{job="quorate", instance="a", home="n2"}', values: 7x40}
+      - {series: 'quorate_hints{job="quorate", instance="a", home="n3"}', values: 7x40}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n2"}', values: 1x40}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n3"}', values: 0x40}
+    alert_rule_test:
+      - {alertname: QuorateHintsStay, eval_time: 20m}
+      - alertname: QuorateHintsStay
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a, home: n2}
+            exp_annotations: {summary: "a has not delivered 7 hints to n2, which is up"}
+
+  - name: Region us is cut off from both nodes of eu.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_region_lag_seconds{job="quorate", instance="a", region="us"}', values: 0.08x5 60+60x20}
+      - {series: 'quorate_region_lag_seconds{job="quorate", instance="b", region="us"}', values: 0.08x5 0+60x20}
+      - {series: 'quorate_region_lag_seconds{job="quorate", instance="a", region="ap"}', values: 0.2x25}
+    alert_rule_test:
+      - {alertname: QuorateRegionBehind, eval_time: 8m}
+      - alertname: QuorateRegionBehind
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, region: us}
+            exp_annotations: {summary: Region us is 10m 0s behind another one}
+
+  - name: One node receives partitions, the other does not.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_transfer_partitions_left{job="quorate", instance="a"}', values: 100-1x50}
+      - {series: 'quorate_transfer_partitions_left{job="quorate", instance="b"}', values: 9x50}
+      - {series: 'quorate_transfer_partitions_left{job="quorate", instance="c"}', values: 0x50}
+    alert_rule_test:
+      - alertname: QuorateChangeStuck
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: b}
+            exp_annotations: {summary: b has received nothing for the current change in 30 minutes}
+
+  - name: Node c is the only one that missed a ring.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_ring_version{job="quorate", instance="a"}', values: 4x3 5x20}
+      - {series: 'quorate_ring_version{job="quorate", instance="b"}', values: 4x4 5x20}
+      - {series: 'quorate_ring_version{job="quorate", instance="c"}', values: 4x24}
+    alert_rule_test:
+      - {alertname: QuorateRingsDiffer, eval_time: 5m}
+      - alertname: QuorateRingsDiffer
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: Nodes have used different versions of the ring for 10 minutes}
+
+  - name: Somebody guesses the password of node a, and a person mistypes that of node b.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_logins_refused_total{job="quorate", instance="a"}', values: 0+240x40}
+      - {series: 'quorate_logins_refused_total{job="quorate", instance="b"}', values: 0x10 3x30}
+    alert_rule_test:
+      - alertname: QuorateLoginsRefused
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a}
+            exp_annotations: {summary: a refuses 4 logins per second}

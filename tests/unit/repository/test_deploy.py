@@ -1,0 +1,105 @@
+"""deploy/: the node accepts how it is started there, and the tools that read these files accept them."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import yaml
+
+from quorate.cli.start import configuration_of, start_command
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.process import FILES_WANTED
+
+ROOT: Final = Path(__file__).parents[3]
+DEPLOY: Final = ROOT / "deploy"
+UNIT: Final = DEPLOY / "quorate.service"
+COMPOSE: Final = DEPLOY / "compose.yaml"
+KUBERNETES: Final = DEPLOY / "kubernetes.yaml"
+ENGINES: Final = (["docker", "compose"], ["docker-compose"])
+
+
+def unit_setting(name: str) -> str:
+    (value,) = re.findall(rf"^{name}=(.*)$", UNIT.read_text(), re.MULTILINE)
+    return str(value)
+
+
+def by_systemd() -> list[str]:
+    return [argument.replace("/etc/quorate", str(DEPLOY)) for argument in shlex.split(unit_setting("ExecStart"))[1:]]
+
+
+def by_compose() -> list[str]:
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
+    commands = [service["command"] for service in services.values()]
+    assert all(command == commands[0] for command in commands)
+    return list(commands[0])
+
+
+def by_kubernetes() -> list[str]:
+    *_, stateful_set = yaml.safe_load_all(KUBERNETES.read_text())
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    domain = next(variable["value"] for variable in container["env"] if variable["name"] == "DOMAIN")
+    return [text.replace("$(DOMAIN)", domain).replace("$(NAMESPACE)", "shop") for text in container["args"]]
+
+
+def by_install_page() -> list[str]:
+    page = (ROOT / "docs" / "operate" / "install.md").read_text().replace("\\\n", " ")
+    (line,) = re.findall(r"^docker run .*$", page, re.MULTILINE)
+    words = shlex.split(line)
+    return words[words.index("start") :]
+
+
+def configured(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
+    """What `quorate start` would start with."""
+    monkeypatch.setenv("QUORATE_SECRET", "f" * 32)
+    monkeypatch.setenv("QUORATE_PASSWORD", "password")
+    assert arguments[0] == "start"
+    flags: dict[str, Any] = start_command.make_context("start", arguments[1:]).params
+    for hidden in ("attached", "supervised", "as_json"):
+        flags.pop(hidden)
+    return configuration_of(flags.pop("config"), flags)
+
+
+@pytest.mark.parametrize("started", [by_systemd, by_compose, by_kubernetes, by_install_page])
+def test_a_node_accepts_how_it_is_started(started: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    configuration = configured(started(), monkeypatch)
+    assert configuration.data == "/var/lib/quorate"
+    assert configuration.secret and configuration.password
+    if started is by_kubernetes:
+        assert configuration.peers == [f"quorate-{pod}.quorate.shop.svc:7601" for pod in range(3)]
+    elif started is not by_systemd:
+        assert len(configuration.peers) == 3
+
+
+def test_services_allow_the_open_files_that_a_node_wants() -> None:
+    limits = [service["ulimits"]["nofile"] for service in yaml.safe_load(COMPOSE.read_text())["services"].values()]
+    assert min(*limits, int(unit_setting("LimitNOFILE"))) >= FILES_WANTED
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+    unit = tmp_path / UNIT.name
+    unit.write_text(UNIT.read_text().replace("/opt/quorate/bin/quorate", sys.executable))
+    verified = run("systemd-analyze", "verify", str(unit))
+    assert (verified.returncode, verified.stderr) == (0, "")
+
+
+def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    environment["PATH"] = os.environ["PATH"]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+def test_compose_accepts_its_file() -> None:
+    engines = [engine for engine in ENGINES if shutil.which(engine[0]) and not run(*engine, "version").returncode]
+    if not engines:
+        pytest.skip("docker compose is not installed")
+    command = [*engines[0], "-f", str(COMPOSE), "config", "--quiet"]
+    assert run(*command, QUORATE_SECRET="s", QUORATE_PASSWORD="p").returncode == 0
+    assert "set it in deploy/.env" in run(*command).stderr, "without a password, nothing may start"

@@ -1,0 +1,68 @@
+"""The links, commands and files that the documents name exist."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+
+import click
+import pytest
+
+from quorate.cli.main import cli
+
+ROOT: Final = Path(__file__).parents[3]
+PAGES: Final = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+CODE: Final = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
+
+
+def text_of(path: Path) -> str:
+    """A page without its transcripts and programs."""
+    return CODE.sub("", path.read_text(encoding="utf-8"))
+
+
+def anchors(path: Path) -> set[str]:
+    """The names by which links reach the headings of a page, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.*)$", text_of(path), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_somewhere(page: Path) -> None:
+    lost = []
+    for link in re.findall(r"\]\(([^)\s]+)\)", text_of(page)):
+        name, _, anchor = link.partition("#")
+        target = page.parent / name if name else page
+        if "://" not in link and not (target.exists() and (not anchor or anchor in anchors(target))):
+            lost.append(link)
+    assert lost == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_commands_and_their_options_exist(page: Path) -> None:
+    """In programs, transcripts and sentences. Arguments may be missing there, or stand for others."""
+    text = page.read_text(encoding="utf-8").replace("\\\n", " ")
+    named = re.findall(r"^ *(?:\$ )?quorate ([^|;<>&#\n]+)", text, re.MULTILINE)
+    named += re.findall(r"`quorate ([^`]+)`", CODE.sub("", text))
+    wrong = []
+    for words in map(shlex.split, named):
+        command = cli.get_command(click.Context(cli), words[0])
+        options = [word for word in words[1:] if word not in ("--help", "…")]
+        try:
+            if command is not None:
+                command.make_context(words[0], options)
+        except (click.exceptions.Exit, click.exceptions.NoArgsIsHelpError, click.BadParameter, click.BadOptionUsage):
+            continue
+        except click.UsageError as error:
+            wrong.append((words, error.format_message()))
+        if command is None and not words[0].startswith("-") and words[0] != "COMMAND":
+            wrong.append((words, "no such command"))
+    assert wrong == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_source_files_are_where_the_page_says(page: Path) -> None:
+    roots = [ROOT / "src" / "quorate", ROOT / "src" / "quorate_testing", ROOT, page.parent]
+    named = re.findall(r"`(\w[\w/*]*\.(?:py|md))`", text_of(page))
+    assert [name for name in named if "/" in name and not any(any(root.glob(name)) for root in roots)] == []

@@ -1,0 +1,16 @@
+"""docs/evidence/testing.md explains each check by the name that a failing simulation prints."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from quorate_testing.sim.mutants.registry import mutants
+
+PAGE = Path(__file__).parents[3] / "docs" / "evidence" / "testing.md"
+
+
+def test_every_check_that_finds_a_planted_bug_has_a_row() -> None:
+    first_cells = re.findall(r"^\| ([\w, -]+) \|", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
+    explained = {name for cell in first_cells for name in cell.split(", ")}
+    assert {check for mutant in mutants().values() for check in mutant.checks} - explained == set()

@@ -1,0 +1,119 @@
+"""Every row of the table of types in docs/use/data-model.md is run on the two sides of a partition."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.core.keyspace import split_name
+from tests.unit.resp_session import Session, command
+from tests.unit.small_cluster import SmallCluster
+
+PAGE: Final = (Path(__file__).parents[3] / "docs" / "use" / "data-model.md").read_text(encoding="utf-8")
+SECTION: Final = PAGE.partition("\n## Types\n")[2].partition("\n## ")[0]
+TABLE: Final = [line.strip("|").split("|") for line in SECTION.splitlines() if line.startswith("|")]
+ROWS: Final = [cells[1:] for cells in TABLE[2:]]
+"""Without the explanations: the value before, both sides, the result."""
+assert ROWS, "the table was not found"
+HEAL_MS: Final = 5_000
+
+
+def text_of(reply: Any) -> str:
+    """A reply as the page shows it."""
+    if isinstance(reply, list):
+        return " ".join([text_of(part) for part in reply])
+    return reply.decode() if isinstance(reply, bytes) else str(reply)
+
+
+class Partitioned:
+    """Four nodes, of which three are replicas of `name`. The partition leaves one of them on one side."""
+
+    def __init__(self, name: str) -> None:
+        self.cluster = SmallCluster(size=4)
+        bucket, key = split_name(name.encode())
+        coordinator = self.cluster.nodes[1].coordinator
+        replicas = coordinator.place(self.cluster.nodes[1].view.bucket(bucket), bucket, key)[1].replicas
+        self.sides = [replicas[0], replicas[1]]
+        """A replica on each side."""
+        self._one_side = [node for node in self.cluster.nodes if node not in replicas[1:]]
+
+    def call(self, node: int, line: str) -> str:
+        ports = self.cluster.ports[node]
+        session = Session(server=RespServer(self.cluster.nodes[node], ports, ports))
+        session.connection.data_received(command(*line.split()))
+        for _ in range(1_000):
+            self.cluster.world.run(1)
+            if replies := session.replies():
+                return text_of(replies[0])
+        raise AssertionError(f"no reply to {line}")
+
+    def example(self, cell: str, node: int) -> None:
+        """Execute a command as the page has it, and check the reply if it shows one."""
+        if not cell.strip():
+            return
+        [(line, expected)] = re.findall(r"^ `([^`]+)`(?: → (.+?))? $", cell)
+        reply = self.call(node, line)
+        if line.startswith("TTL"):
+            assert int(reply) == pytest.approx(int(expected), abs=2 * HEAL_MS / 1000)
+        else:
+            assert reply == expected or not expected, line
+            assert not re.match("[A-Z]+ ", reply), reply
+
+    def part(self) -> None:
+        for one in self._one_side:
+            for other in set(self.cluster.nodes) - set(self._one_side):
+                self.cluster.cut(one, other)
+        self.cluster.world.run(10)
+
+    def heal(self) -> None:
+        self.cluster.heal()
+        self.cluster.world.run(HEAL_MS)
+
+
+@pytest.mark.parametrize("smaller_side_first", [True, False])
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: " ".join(re.findall(r"`(\w+)", row[1] + row[2])))
+def test_the_table_is_right(row: list[str], smaller_side_first: bool) -> None:
+    before, one, other, result = row
+    partitioned = Partitioned(result.split()[1].rstrip("`"))
+    first, second = partitioned.sides if smaller_side_first else reversed(partitioned.sides)
+    partitioned.example(before, second)
+    partitioned.part()
+    partitioned.example(one, first)
+    partitioned.example(other, second)
+    partitioned.heal()
+    for node in partitioned.cluster.nodes:
+        partitioned.example(result, node)
+
+
+def test_what_a_node_has_counted_before_returns_when_it_counts_during_a_reset() -> None:
+    partitioned = Partitioned("visits")
+    second, first = (
+        partitioned.sides
+    )  # The first replica, which coordinates the changes, is on the side that counts on.
+    partitioned.call(second, "INCRBY visits 5")
+    partitioned.part()
+    partitioned.call(first, "DEL visits")
+    partitioned.call(second, "INCR visits")
+    partitioned.heal()
+    assert partitioned.call(first, "GET visits") == "6"
+
+
+@pytest.mark.parametrize(
+    ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
+)
+def test_of_two_types_the_earlier_is_hidden(removal: str, left: str) -> None:
+    partitioned = Partitioned("milk")
+    first, second = partitioned.sides
+    partitioned.part()
+    partitioned.call(first, "HSET milk price 2")
+    partitioned.call(second, "SADD milk fresh")
+    partitioned.heal()
+    assert partitioned.call(first, "TYPE milk") == "set"
+    partitioned.call(second, removal)
+    assert partitioned.call(first, "TYPE milk") == left
+    partitioned.call(second, "DEL milk")
+    assert partitioned.call(first, "HGETALL milk") == ""

@@ -1,0 +1,105 @@
+"""Which backups have every acknowledged write, although parts of some nodes are missing."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from quorate.core.buckets import BucketSettings, BucketTable
+from quorate.core.ports import Space
+from quorate.core.ring.coverage import uncovered_partitions
+from quorate.core.store import PutResult
+from quorate.server.backups.service import _Written
+from tests.unit.server.test_backup_parts import IDS, metadata
+from tests.unit.small_cluster import SmallCluster
+
+PARTITIONS = 16
+STRICT = BucketTable(defaults=BucketSettings(strict=True))
+
+
+def uncovered(
+    table: BucketTable | None, *missing: int, nodes: int = 5, receiving: tuple[int, ...] = (), **unfilled: list[int]
+) -> int:
+    copies = {number: unfilled.get(f"n{number}", []) for number in range(1, nodes + 1) if number not in missing}
+    return uncovered_partitions(metadata(nodes, table), copies, receiving)
+
+
+def test_a_backup_without_the_fallbacks_may_lack_what_they_acknowledged() -> None:
+    """Nodes 1 and 2 are cut off from the others, and acknowledge writes together. Then both are down."""
+    cluster = SmallCluster(6)
+    for one in (1, 2):
+        for other in (3, 4, 5, 6):
+            cluster.cut(one, other)
+    cluster.world.run(3000)
+    keys = [b"k%d" % number for number in range(50)]
+    acknowledged = [key for key in keys if isinstance(cluster.put(1, key, b"v"), PutResult)]
+    parts = [3, 4, 5, 6]
+    stored = [key for number in parts for space, key in cluster.engines[number].data if space == Space.DATA]
+    assert acknowledged and not any(key.endswith(one) for key in stored for one in acknowledged)
+    known = cluster.nodes[3].view.metadata
+    assert uncovered_partitions(known, {number: [] for number in parts}) == PARTITIONS
+
+
+@pytest.mark.parametrize(
+    ("n", "w", "may_be_missing"),
+    [(1, 1, 0), (2, 1, 0), (2, 2, 0), (3, 2, 1), (3, 3, 1), (5, 3, 1), (5, 4, 2), (5, 5, 2)],
+)
+def test_fallbacks_may_be_any_nodes(n: int, w: int, may_be_missing: int) -> None:
+    table = BucketTable(buckets={b"b": BucketSettings(n=n, r=1, w=w)}, defaults=BucketSettings(n=5, r=1, w=5))
+    missing = range(1, may_be_missing + 2)
+    assert uncovered(table, *missing[:-1], nodes=8) == 0
+    assert uncovered(table, *missing, nodes=8) == PARTITIONS
+
+
+def test_without_fallbacks_only_the_replicas_count() -> None:
+    assert [uncovered(STRICT, missing) for missing in range(1, 6)] == [0] * 5
+    assert 0 < uncovered(STRICT, 1, 2) < PARTITIONS, "w=2, and some keys are on both"
+    assert uncovered(STRICT, 1, 2, 3, 4) == PARTITIONS
+    careless = msgspec.structs.replace(STRICT, buckets={b"b": BucketSettings(w=1)})
+    assert 0 < uncovered(careless, 1) < PARTITIONS, "an acknowledged write may be on one node"
+    sloppy = msgspec.structs.replace(STRICT, buckets={b"b": BucketSettings(strict=False)})
+    assert uncovered(sloppy, 1, 2) == PARTITIONS
+    assert uncovered(BucketTable(2), 1, nodes=2) == 0, "no other node can be a fallback"
+    assert uncovered(BucketTable(3), 1, nodes=3) == 0
+    assert uncovered(BucketTable(3), 1, 2, nodes=3) == PARTITIONS
+
+
+def test_a_node_that_lacks_writes_counts_as_missing() -> None:
+    everything = list(range(PARTITIONS))
+    assert uncovered(STRICT, n1=everything) == 0
+    assert uncovered(STRICT, 2, n1=everything) == uncovered(STRICT, 1, 2)
+    assert uncovered(None, n1=[7]) == 0
+    assert uncovered(None, 2, n1=[7]) == PARTITIONS, "the hints on its lost disk were for any partition"
+    assert uncovered(None, receiving=(1,)) == 0
+    assert uncovered(None, 2, receiving=(1,)) == PARTITIONS, "a hint may be delivered between two copies"
+    assert uncovered(None, 1, receiving=(1,)) == 0
+    assert uncovered(STRICT, 2, receiving=(1,)) == 0
+
+
+def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
+    cluster = SmallCluster(4)
+    cluster.kill(1)
+    for number in range(50):
+        cluster.put(2, b"k%d" % number, b"v")
+    assert cluster.hints()
+    cluster.come_back(1)
+    assert [_Written(IDS[0], node).receives_hints for node in cluster.nodes.values()] == [True, False, False, False]
+    cluster.world.run(10_000)
+    assert not _Written(IDS[0], cluster.nodes[1]).receives_hints
+
+
+def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:
+    eu, us = (1, 3, 5), (2, 4, 6)
+    cluster = SmallCluster(6, regions=["eu", "us"])
+    known = cluster.nodes[1].view.metadata
+
+    def lacking(*numbers: int, regions: tuple[str, ...] = ()) -> int:
+        return uncovered_partitions(known, dict.fromkeys(numbers, ()), regions=regions)
+
+    assert lacking(*eu, *us) == 0
+    assert lacking(*eu, regions=("eu",)) == lacking(*eu[1:], regions=("eu",)) == 0
+    assert lacking(*eu[2:], regions=("eu",)) == PARTITIONS
+    assert lacking(*eu) == PARTITIONS, "us may have acknowledged something just now"
+    of_us = known.buckets.changed(b"carts", {"regions": "us"})
+    stored_there = msgspec.structs.replace(known, buckets=of_us)
+    assert uncovered_partitions(stored_there, dict.fromkeys(eu, ()), regions=("eu",)) == PARTITIONS, "carts is in us"

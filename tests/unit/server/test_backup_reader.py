@@ -1,0 +1,74 @@
+"""Reading the parts of a backup together: records, hints that are the only copy, one bucket, and damaged copies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from quorate.core.envelope import digest_of, pack
+from quorate.core.hints import Hint, hint_key, pack_hint
+from quorate.core.keyspace import storage_key
+from quorate.core.ports import Space
+from quorate.core.record import Record, Sibling, encode_record
+from quorate.server.backups.parts import chosen_backup
+from quorate.server.backups.reader import BackupReader
+from tests.unit.server.test_backup_parts import IDS, Node
+
+A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
+
+
+def body(actor: int, value: bytes = b"v") -> bytes:
+    return encode_record(Record({actor: 1}, [Sibling(actor, 1, actor << 16, value)]))
+
+
+def store(node: Node, key: bytes, record: bytes) -> None:
+    node.engine.write([(Space.DATA, key, pack(digest_of(key, record), 0, record))])
+
+
+def hint(node: Node, home: int, key: bytes, record: bytes) -> None:
+    stored_key = hint_key(home, key)
+    node.engine.write([(Space.HINTS, stored_key, pack_hint(stored_key, Hint(0, 0, record)))])
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[list[Node]]:
+    made = [Node(tmp_path, number, nodes=3) for number in (1, 2)]
+    yield made
+    for node in made:
+        node.engine.close()
+
+
+def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], int]:
+    """(what is in a backup of these nodes, damaged copies)"""
+    for node in nodes:
+        node.back_up(IDS[0])
+    reader = BackupReader(chosen_backup(nodes[0].folder, None), bucket)
+    found = list(reader.records())
+    reader.close()
+    assert [key for key, _ in found] == sorted({key for key, _ in found})
+    return dict(found), reader.damaged
+
+
+@pytest.mark.parametrize("bucket", [b"", b"b"])
+def test_a_hint_may_be_the_only_copy(nodes: list[Node], bucket: bytes) -> None:
+    one, other = nodes
+    store(one, A, body(1))
+    store(other, C, body(1))
+    hint(one, 3, B, body(1))
+    hint(one, 9, A, body(2))
+    hint(other, 3, A, body(3))
+    merged = Record({1: 1, 2: 1, 3: 1}, [Sibling(actor, 1, actor << 16, b"v") for actor in (1, 2, 3)])
+    expected = {A: encode_record(merged), B: body(1), C: body(1)}
+    if bucket:
+        del expected[C]
+    assert read(nodes, bucket) == (expected, 0)
+
+
+def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:
+    for node in nodes:
+        store(node, A, body(1))
+    damaged = pack(digest_of(A, body(1)), 0, body(1))[:-1] + b"x"
+    nodes[0].engine.write([(Space.DATA, A, damaged), (Space.HINTS, hint_key(3, B), b"no hint")])
+    assert read(nodes) == ({A: body(1)}, 2)
