@@ -16,7 +16,7 @@ from typing import Any
 
 from local_nodes import Load, running, say
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 
 FIELDS = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms")
 

@@ -15,9 +15,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from quorate.cli.hints import hints_document
-from quorate.cli.link import Link
-from quorate.cli.local_cluster import plan_cluster
+from quorate.cli.connections.link import Link
+from quorate.cli.inspection.hints import hints_document
+from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.core.errors import QuorateError
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]

@@ -24,7 +24,7 @@ import pytest
 
 from quorate._compiled import COMPILED
 from quorate._process import settle_garbage_collector
-from quorate.cli.local_cluster import LocalCluster, plan_cluster
+from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
 from tests.forked import Forked, run_forked

@@ -16,7 +16,7 @@ from quorate.core.hints import hint_key
 from quorate.core.keyspace import slot_of_name, storage_key
 from quorate.core.ports import Space
 from quorate.node.storage.documents import sealed
-from quorate.server.documents import write_document
+from quorate.server.directory.json_files import write_document
 
 encode = msgspec.msgpack.encode
 

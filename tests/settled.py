@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from quorate.core.documents import hints_document
 
 SETTLE_TIMEOUT_S = 60.0

@@ -13,7 +13,7 @@ from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from tests.browser.browser import Page, browser
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, free_base_port, run_cli
 from tests.integration.test_up import Up

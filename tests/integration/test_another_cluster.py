@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.cli.local_cluster import base_port, plan_cluster
+from quorate.cli.nodes.local_cluster import base_port, plan_cluster
 from quorate.core.errors import Unavailable
 from tests.conftest import Cluster
 from tests.unit.client_flavours import connected

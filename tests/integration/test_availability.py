@@ -15,7 +15,7 @@ from itertools import count
 import pytest
 
 import quorate
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from tests.background_load import Users
 from tests.conftest import Cluster, clusters
 from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home

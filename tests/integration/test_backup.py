@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from quorate.core.limits import MIB
 from tests.conftest import Cluster, MakeCluster, run_cli
 

@@ -21,16 +21,16 @@ from quorate.core.ring.ring import Member
 from quorate.core.ring.secrets import ClusterSecret
 from quorate.core.ring.transition import StagedRing
 from quorate.core.users import User
-from quorate.server.cluster_file import (
+from quorate.server.cluster.cluster_file import (
     found_cluster,
     joined_cluster,
     read_cluster_file,
     write_cluster_file,
 )
+from quorate.server.cluster.identity import Became, Standing, establish, identify
+from quorate.server.cluster.joining import Application, Waiting, check_membership, prepare
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import Candidate, DataDirectory, Identity
-from quorate.server.founding import Became, Standing, establish, identify
-from quorate.server.joining import Application, Waiting, check_membership, prepare
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
 from tests.free_ports import free_ports
 from tests.peer_cluster import CLUSTER_ID, SECRET, credentials, make_identity, make_member
 from tests.transport_peers import TLS, WAIT_SECONDS, LogLines, Peer, members, started
@@ -41,7 +41,7 @@ PAIR = ClusterSecret(SECRET.decode(), "5e" * 32)
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.server.joining.CANDIDACY_INTERVAL_MS", 20)
+    monkeypatch.setattr("quorate.server.cluster.joining.CANDIDACY_INTERVAL_MS", 20)
 
 
 def ring_of(*present: Member, version: int = 1, users: dict[str, User] | None = None) -> RingValue:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from quorate.core.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
 from tests.settled import eventually, wait_for_all

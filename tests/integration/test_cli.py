@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.link import Link
-from quorate.server.addresses import parse_address
-from quorate.server.founding import HTTP_OFFSET
+from quorate.cli.connections.link import Link
+from quorate.server.cluster.identity import HTTP_OFFSET
+from quorate.server.settings.addresses import parse_address
 from tests.conftest import QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
 from tests.free_ports import free_ports
 from tests.settled import eventually

@@ -12,9 +12,9 @@ import pytest
 
 import quorate
 import quorate.aio
-from quorate.cli.local_cluster import LocalCluster
+from quorate.cli.nodes.local_cluster import LocalCluster
 from quorate.core.ring.ring import Member
-from quorate.server.cluster_file import write_cluster_file
+from quorate.server.cluster.cluster_file import write_cluster_file
 from tests.conftest import Cluster, plan_on_free_ports
 from tests.long_lines import LongLines
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.local_cluster import base_port
-from quorate.server.founding import http_default
+from quorate.cli.nodes.local_cluster import base_port
+from quorate.server.cluster.identity import http_default
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
 from tests.settled import eventually
 

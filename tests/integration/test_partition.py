@@ -23,12 +23,12 @@ from typing import Any, TypeVar
 
 import pytest
 
-from quorate.cli.link import Link
-from quorate.cli.local_cluster import LocalCluster
+from quorate.cli.connections.link import Link
+from quorate.cli.nodes.local_cluster import LocalCluster
 from quorate.core.errors import OutcomeUnknown
 from quorate.core.ring.ring import Member
-from quorate.server.cluster_file import found_cluster, write_cluster_file
-from quorate.server.data_directory import new_id
+from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
+from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster
 from tests.programs import need
 from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from quorate.adapters.transport.dialer import reconnect_delay_ms
-from quorate.adapters.transport.peers import OnceLog
+from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.core.errors import StartupError
 from quorate.core.limits import (

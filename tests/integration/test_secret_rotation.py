@@ -7,7 +7,7 @@ import json
 import pytest
 from redis.cluster import RedisCluster
 
-from quorate.server.cluster_file import ClusterFile, read_cluster_file
+from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file
 from tests.background_load import Repeated, Users
 from tests.conftest import Cluster, run_cli
 from tests.settled import eventually

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from quorate.core.envelope import unpack
 from quorate.core.merkle.trees import Forest, leaves_per_partition
 from quorate.core.ports import Space

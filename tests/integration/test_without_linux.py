@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.link import Link
+from quorate.cli.connections.link import Link
 from quorate.core.errors import Unavailable
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port
 from tests.integration.test_up import Up

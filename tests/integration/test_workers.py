@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.local_cluster import base_port
+from quorate.cli.nodes.local_cluster import base_port
 from tests.conftest import EVENT_TIMEOUT_S, QUORATE, MakeCluster, NodeProcess, free_base_port, run_cli
 from tests.integration.test_up import Up, wait_until_gone
 from tests.settled import eventually

@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.adapters.transport.connection import PeerConnection
-from quorate.adapters.transport.peers import PeerCounters
+from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.core.errors import PeerError
 from quorate.core.limits import (
     FRAME_BYTES_MAX,

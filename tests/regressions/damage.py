@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
-from quorate.adapters.storage.marker import MARKER_NAME
+from quorate.adapters.storage.shutdown_marker import MARKER_NAME
 
 EVERY_OFFSET = bool(os.environ.get("QUORATE_EVERY_OFFSET"))
 

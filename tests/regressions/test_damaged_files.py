@@ -22,10 +22,10 @@ from quorate.core.errors import StartupError
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
 from quorate.node.storage.documents import opened
+from quorate.server.cluster.identity import Standing, establish, identify
+from quorate.server.cluster.joining import prepare
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import Candidate, DataDirectory, Retirement
-from quorate.server.founding import Standing, establish, identify
-from quorate.server.joining import prepare
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Retirement
 from tests.conftest import QUORATE, NodeProcess, clusters, free_base_port, run_cli
 from tests.regressions.damage import damaged, files_of, lay_out, quick_folder
 

@@ -17,8 +17,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.adapters.storage import presence as presence_module
-from quorate.adapters.storage.presence import Presence
+from quorate.adapters.storage import directory_check as presence_module
+from quorate.adapters.storage.directory_check import Presence
 from quorate.core.errors import StorageError
 from quorate.core.store import Failure, PutResult
 from tests.conftest import Cluster

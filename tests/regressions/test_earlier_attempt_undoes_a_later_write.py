@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import quorate.aio
-from quorate.cli.link import Link
-from quorate.client.commands import cluster_command, delete_command, operation_id, put_command
-from quorate.client.protocol import Command
+from quorate.cli.connections.link import Link
+from quorate.client.wire.commands import cluster_command, delete_command, operation_id, put_command
+from quorate.client.wire.protocol import Command
 from tests.conftest import Cluster
 from tests.regressions.test_pipelined_commands_overtake import Client
 from tests.unit.small_cluster import SmallCluster

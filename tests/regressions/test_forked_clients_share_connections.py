@@ -27,7 +27,7 @@ import uvloop
 
 import quorate
 import quorate.aio
-from quorate.client import commands
+from quorate.client.wire import commands
 from tests.conftest import ENVIRONMENT, Cluster
 
 TIMEOUT_S = 120

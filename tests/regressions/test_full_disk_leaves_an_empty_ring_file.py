@@ -18,7 +18,7 @@ from quorate.core.ports import Space, WriteOperation
 from quorate.core.store import Admin, Failure
 from quorate.node.node import Node
 from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.server import documents
+from quorate.server.directory import json_files
 from tests.unit.collecting import OPTIONS
 from tests.unit.small_cluster import DictEngine, SmallCluster
 
@@ -96,13 +96,13 @@ def test_a_metadata_file_is_replaced_as_a_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     path = tmp_path / "cluster.json"
-    documents.write_document(path, {"ring": "of three"})
+    json_files.write_document(path, {"ring": "of three"})
 
     def full(*_: object, **__: object) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, call, full)
     with pytest.raises(OSError, match="No space"):
-        documents.write_document(path, {"ring": "of one"})
+        json_files.write_document(path, {"ring": "of one"})
     monkeypatch.undo()
-    assert documents.read_document(path, "the ring", "") == {"ring": "of three"}
+    assert json_files.read_document(path, "the ring", "") == {"ring": "of three"}

@@ -18,18 +18,18 @@ from typing import Any, cast
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.cli import retry
-from quorate.cli.cluster_access import BucketSink, ClusterAccess
-from quorate.cli.export_format import Value, read_line, write_line
-from quorate.cli.exporter import Exporter
-from quorate.cli.importer import Importer
-from quorate.cli.journal import Journal, Progress, fingerprint
-from quorate.cli.link import reply_error
-from quorate.cli.retry import Patience
-from quorate.cli.rows import open_rows
+from quorate.cli.common import retry
+from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.connections.link import reply_error
+from quorate.cli.import_export.export_format import Value, read_line, write_line
+from quorate.cli.import_export.exporter import Exporter
+from quorate.cli.import_export.importer import Importer
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.rows import open_rows
 from quorate.client.asynchronous import Bucket
-from quorate.client.asynchronous_calls import AsyncCalls
-from quorate.client.protocol import Command
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.wire.protocol import Command
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import PutResult
 from tests.unit.resp_session import Session, command

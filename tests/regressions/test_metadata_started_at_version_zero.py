@@ -63,7 +63,7 @@ class UnpoweredCluster(MembershipCluster):
             self.engines[number] = engine = FlushedEngine(self.ports.get(number) or Ports(self.world))
         super().boot(number, newborn)
         if engine.flushed is None:
-            engine.flushed = engine.data[LEDGER]  # An identity is there before its node is (`server.founding`).
+            engine.flushed = engine.data[LEDGER]  # An identity is there before its node is (`server.cluster.identity`).
 
     def kill(self, number: int) -> None:
         super().kill(number)

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from quorate.client import names
+from quorate.client.connections import dns
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from tests.conftest import Cluster
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
@@ -66,9 +66,9 @@ def test_a_name_server_that_never_answers_does_not_hold_up_a_call(
     flavour: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answers = threading.Event()
-    look_up = names.addresses_of
+    look_up = dns.addresses_of
 
-    def addresses_of(host: str, port: int, flags: int = 0) -> list[names.Address]:
+    def addresses_of(host: str, port: int, flags: int = 0) -> list[dns.Address]:
         if host == "slow.example" and not flags:
             answers.wait()
         return look_up("127.0.0.1", port, flags) if host == "two.example" and not flags else look_up(host, port, flags)
@@ -81,7 +81,7 @@ def test_a_name_server_that_never_answers_does_not_hold_up_a_call(
             async with connected(flavour, "slow.example:7401", timeout_ms=100):
                 pass
 
-    monkeypatch.setattr(names, "addresses_of", addresses_of)
+    monkeypatch.setattr(dns, "addresses_of", addresses_of)
     try:
         with FakeCluster(1) as good:
             asyncio.run(main(good))

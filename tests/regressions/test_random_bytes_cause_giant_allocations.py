@@ -26,7 +26,7 @@ from hypothesis import strategies as st
 from xxhash import xxh32_digest
 
 from quorate.api.resp.parser import RequestParser
-from quorate.cli.rows import CsvRows, JsonRows, Rejected, Row, Rows
+from quorate.cli.import_export.rows import CsvRows, JsonRows, Rejected, Row, Rows
 from quorate.core import limits
 from quorate.core.buckets import BucketTable
 from quorate.core.causality.context import decode_context, encode_context
@@ -46,8 +46,8 @@ from quorate.core.wire.framing import FrameReader, frame_header
 from quorate.core.wire.handshake import Handshake, Role
 from quorate.node.serving.listing import decode_cursor
 from quorate.node.storage.documents import opened, sealed
-from quorate.server.addresses import parse_address
-from quorate.server.cluster_file import found_cluster, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
+from quorate.server.settings.addresses import parse_address
 from tests.conftest import MakeCluster
 from tests.peer_cluster import credentials, make_identity, make_member
 from tests.property.test_peer_wire_fuzz import Endpoint, dialing_peer, frame, mutations

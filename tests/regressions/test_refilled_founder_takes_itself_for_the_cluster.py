@@ -18,11 +18,17 @@ import pytest
 from quorate.core.store import Admin, Failure, MembershipChange, PutResult
 from quorate.node.ring.keeper import WIPED
 from quorate.node.ring.voter_recovery import PATIENCE_MS
-from quorate.server.cluster_file import ClusterFile, found_cluster, mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import (
+    ClusterFile,
+    found_cluster,
+    mark_served,
+    read_cluster_file,
+    write_cluster_file,
+)
+from quorate.server.cluster.identity import establish, identify
+from quorate.server.cluster.ring_copy import RingCopy
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import DataDirectory, Identity
-from quorate.server.founding import establish, identify
-from quorate.server.ring_copy import RingCopy
+from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SECRET, member
 

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.export_format import Value
-from quorate.cli.importer import Importer
-from quorate.cli.journal import Journal, Progress, fingerprint
-from quorate.cli.retry import Patience
-from quorate.cli.rows import JsonRows
+from quorate.cli.common.retry import Patience
+from quorate.cli.import_export.export_format import Value
+from quorate.cli.import_export.importer import Importer
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.rows import JsonRows
 from quorate.core.errors import CallerError
 from quorate.core.store import PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster

@@ -15,13 +15,13 @@ from typing import Any, cast
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.cli.cluster_access import BucketSink, ClusterAccess
-from quorate.cli.export_format import Value, write_line
-from quorate.cli.importer import Importer
-from quorate.cli.journal import Journal, Progress, fingerprint
-from quorate.cli.retry import Patience
-from quorate.cli.rows import open_rows
-from quorate.client.protocol import Command
+from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.importer import Importer
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.rows import open_rows
+from quorate.client.wire.protocol import Command
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import GetResult, PutResult

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.server.data_directory import DataDirectory
-from quorate.server.private_files import OTHERS
+from quorate.server.directory.data_directory import DataDirectory
+from quorate.server.directory.private_files import OTHERS
 from tests.conftest import MakeCluster
 
 VALUE = "4111-1111-1111-1111"

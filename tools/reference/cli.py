@@ -11,9 +11,9 @@ from typing import Final
 import click
 from tools.reference.markdown import document, table
 
+from quorate.cli.common.options import node_options
 from quorate.cli.exit_codes import MEANINGS
 from quorate.cli.main import GROUPS, cli
-from quorate.cli.options import node_options
 from quorate.server.configuration import NodeConfiguration
 
 _SIGNALS: Final = """

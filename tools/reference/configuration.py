@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 import click
 from tools.reference.markdown import document, table
 
-from quorate.cli.start import start_command
+from quorate.cli.nodes.start import start_command
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.reloading import APPLIED
+from quorate.server.settings.reloading import APPLIED
 
 _COMMAND_LINE_ONLY = {"new_cluster"}
 _DEFAULT = " Default: "

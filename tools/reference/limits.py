@@ -7,7 +7,7 @@ from typing import Final
 from tools.reference.markdown import document, table
 
 from quorate.api import logins
-from quorate.cli import local_cluster
+from quorate.cli.nodes import local_cluster
 from quorate.core import buckets, limits, users
 from quorate.core.ring import metadata
 from quorate.node.options import NodeOptions

@@ -25,47 +25,47 @@ from quorate.core.errors import QuorateError
 
 GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {
-        "up": ("up", "Run a whole cluster on this machine."),
-        "start": ("start", "Run one node, or all workers of one host."),
-        "doctor": ("doctor", "Check that this host is fit to run a node."),
+        "up": ("nodes.up", "Run a whole cluster on this machine."),
+        "start": ("nodes.start", "Run one node, or all workers of one host."),
+        "doctor": ("nodes.doctor", "Check that this host is fit to run a node."),
     },
     "Read and write data": {
-        "put": ("values", "Store a value."),
-        "get": ("values", "Print a value."),
-        "delete": ("values", "Delete a key."),
-        "keys": ("values", "List the keys of a bucket."),
-        "bucket": ("bucket", "Show and set the properties of buckets."),
-        "import": ("transfer", "Load a JSON Lines or CSV file into a bucket."),
-        "export": ("transfer", "Write a bucket to a JSON Lines file."),
+        "put": ("data.values", "Store a value."),
+        "get": ("data.values", "Print a value."),
+        "delete": ("data.values", "Delete a key."),
+        "keys": ("data.values", "List the keys of a bucket."),
+        "bucket": ("data.bucket", "Show and set the properties of buckets."),
+        "import": ("import_export.commands", "Load a JSON Lines or CSV file into a bucket."),
+        "export": ("import_export.commands", "Write a bucket to a JSON Lines file."),
     },
     "Inspect the cluster": {
-        "status": ("show", "Show the state of every node, and warnings."),
-        "members": ("members", "List members and nodes that are waiting to join."),
-        "ring": ("ring", "Show each node's share of the ring."),
-        "where": ("show", "Show the replicas of a key, and what each has stored."),
-        "hints": ("hints", "Show the writes that are stored for unreachable nodes."),
-        "staleness": ("staleness", "Estimate how soon reads see writes, for every r and w."),
+        "status": ("inspection.status", "Show the state of every node, and warnings."),
+        "members": ("inspection.members", "List members and nodes that are waiting to join."),
+        "ring": ("inspection.ring", "Show each node's share of the ring."),
+        "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
+        "hints": ("inspection.hints", "Show the writes that are stored for unreachable nodes."),
+        "staleness": ("inspection.staleness", "Estimate how soon reads see writes, for every r and w."),
     },
     "Change the members": {
-        "join": ("member_changes", "Add a node to the cluster."),
-        "leave": ("member_changes", "Remove a node from the cluster."),
-        "replace": ("member_changes", "Replace a node with a new one."),
-        "weight": ("member_changes", "Change a node's share of the data."),
-        "relocate": ("member_changes", "Change a node's host or zone."),
-        "transfers": ("transfers", "Show the progress of a membership or bucket change."),
-        "abort": ("member_changes", "Abort the change in progress."),
-        "force": ("force", "Remove permanently lost nodes without a majority."),
-        "level": ("level", "Show the feature level, or raise it after an upgrade."),
+        "join": ("membership.changes", "Add a node to the cluster."),
+        "leave": ("membership.changes", "Remove a node from the cluster."),
+        "replace": ("membership.changes", "Replace a node with a new one."),
+        "weight": ("membership.changes", "Change a node's share of the data."),
+        "relocate": ("membership.changes", "Change a node's host or zone."),
+        "transfers": ("membership.transfers", "Show the progress of a membership or bucket change."),
+        "abort": ("membership.changes", "Abort the change in progress."),
+        "force": ("membership.force", "Remove permanently lost nodes without a majority."),
+        "level": ("membership.level", "Show the feature level, or raise it after an upgrade."),
     },
     "Back up and repair": {
-        "backup": ("backup", "Back up the running cluster, and list and verify backups."),
-        "restore": ("restore", "Load a backup into a cluster."),
-        "repair": ("repair", "Verify and compare all replicas, and repair differences."),
-        "detach": ("detach", "Turn copies of all nodes into a separate cluster."),
+        "backup": ("recovery.backup", "Back up the running cluster, and list and verify backups."),
+        "restore": ("recovery.restore", "Load a backup into a cluster."),
+        "repair": ("recovery.repair", "Verify and compare all replicas, and repair differences."),
+        "detach": ("recovery.detach", "Turn copies of all nodes into a separate cluster."),
     },
     "Control access": {
-        "user": ("user", "Show and change users, their rights and passwords."),
-        "secret": ("secret", "Change the cluster secret, or print it for new nodes."),
+        "user": ("access.user", "Show and change users, their rights and passwords."),
+        "secret": ("access.secret", "Change the cluster secret, or print it for new nodes."),
     },
     "Measure and test": {
         "bench": ("", "Measure throughput and latency of a cluster."),
@@ -75,7 +75,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
 """The commands by task, as `--help` lists them."""
 
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
-"""Command → (module of this package, one-line help). The module's attribute is `<command>_command`.
+"""Command → (module below this package, one-line help). The module's attribute is `<command>_command`.
 
 Commands without a module come from another package, which names them in the entry point group `quorate.commands`.
 """

@@ -9,8 +9,9 @@ from collections.abc import ItemsView, Mapping
 from math import inf
 from typing import Any, Generic, TypeVar
 
-from quorate.client.asynchronous_calls import AsyncCalls
-from quorate.client.collection_commands import (
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.values import Codec
+from quorate.client.wire.collection_commands import (
     CounterCommands,
     MapCommands,
     Number,
@@ -19,8 +20,7 @@ from quorate.client.collection_commands import (
     SortedSetCommands,
     TypedKey,
 )
-from quorate.client.commands import Key
-from quorate.client.values import Codec
+from quorate.client.wire.commands import Key
 from quorate.core.errors import OutcomeUnknown, QuorateError, WrongType
 
 T = TypeVar("T")

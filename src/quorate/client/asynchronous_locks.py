@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from quorate.client.locks import Lease, Steps
+from quorate.client.policy.leases import Lease, Steps
 from quorate.core.errors import QuorateError
 
 

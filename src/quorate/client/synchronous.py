@@ -12,17 +12,17 @@ from ssl import SSLContext
 from time import monotonic, sleep
 from typing import Any, overload
 
-from quorate.client import commands
-from quorate.client.commands import Context, Key
-from quorate.client.credentials import credentials
-from quorate.client.locks import Lease
-from quorate.client.pauses import UPDATE_ATTEMPTS_SHARE, contention_pauses
-from quorate.client.protocol import Command
-from quorate.client.synchronous_calls import SyncCalls
+from quorate.client.calls.synchronous import SyncCalls
+from quorate.client.connections.credentials import credentials
+from quorate.client.connections.tls import without_scheme
+from quorate.client.policy.leases import Lease
+from quorate.client.policy.pauses import UPDATE_ATTEMPTS_SHARE, contention_pauses
 from quorate.client.synchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.synchronous_locks import Lock
-from quorate.client.tls import without_scheme
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
+from quorate.client.wire import commands
+from quorate.client.wire.commands import Context, Key
+from quorate.client.wire.protocol import Command
 from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.ring.ring import Ring

@@ -10,7 +10,9 @@ from collections.abc import ItemsView, Iterator, Mapping
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
-from quorate.client.collection_commands import (
+from quorate.client.calls.synchronous import SyncCalls
+from quorate.client.values import Codec
+from quorate.client.wire.collection_commands import (
     CounterCommands,
     MapCommands,
     Number,
@@ -19,9 +21,7 @@ from quorate.client.collection_commands import (
     SortedSetCommands,
     TypedKey,
 )
-from quorate.client.commands import Key
-from quorate.client.synchronous_calls import SyncCalls
-from quorate.client.values import Codec
+from quorate.client.wire.commands import Key
 from quorate.core.errors import OutcomeUnknown, QuorateError, WrongType
 
 T = TypeVar("T")

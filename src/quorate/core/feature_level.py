@@ -3,7 +3,7 @@
 The ring carries the level. A node writes nothing that a program of that level cannot read, so old and new programs work
 side by side, and a node can go back to its old program. An operator raises the level once all members support the next
 one (`node.ring.level_changes`). From then on the handshake refuses older programs, and older programs refuse the data
-directories (`server.data_directory`). A level is never lowered, and a new cluster starts at the highest.
+directories (`server.directory.data_directory`). A level is never lowered, and a new cluster starts at the highest.
 
     1   Quorate 0.1
     2   Quorate 0.2

@@ -29,9 +29,9 @@ from quorate.core.limits import (
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
 )
-from quorate.server.addresses import is_loopback, is_wildcard, parse_address
-from quorate.server.documents import reason
-from quorate.server.memory import CACHE_BYTES_MIN
+from quorate.server.directory.json_files import reason
+from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
+from quorate.server.settings.cache_memory import CACHE_BYTES_MIN
 
 EngineName = Literal["rocksdb", "memory"]
 

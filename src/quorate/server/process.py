@@ -46,29 +46,29 @@ from quorate.node.node import Node
 from quorate.node.options import NodeOptions
 from quorate.node.ports import Ports
 from quorate.server.backups.service import BackupService
-from quorate.server.certificates import ClientTls
-from quorate.server.client_ports import open_port
-from quorate.server.cluster_secrets import SecretsInUse, credentials_of
+from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
+from quorate.server.cluster.identity import Standing, establish, identify, refuse_retired
+from quorate.server.cluster.joining import check_membership, wait_to_be_joined
+from quorate.server.cluster.ring_copy import RingCopy
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import DataDirectory, Retirement
-from quorate.server.draining import drain
-from quorate.server.founding import Standing, establish, identify, refuse_retired
-from quorate.server.joining import check_membership, wait_to_be_joined
-from quorate.server.listeners import BACKLOG, bind
-from quorate.server.logins import make_logins
-from quorate.server.loop_lag import LoopLag
-from quorate.server.memory import cache_bytes
-from quorate.server.newer_data import refuse_newer
-from quorate.server.output import EventWriter, log_name, set_up_logging
-from quorate.server.own_entry import settle_addresses
-from quorate.server.peer_certificate import peer_tls, renewing
-from quorate.server.private_files import keep_private
-from quorate.server.reloading import Reloading
-from quorate.server.ring_copy import RingCopy
-from quorate.server.stopping import unless_stopped, watch_stop
-from quorate.server.supervision import Supervision
-from quorate.server.upgrading import upgrade_directory
-from quorate.server.watched_node import WatchedNode
+from quorate.server.directory.data_directory import DataDirectory, Retirement
+from quorate.server.directory.newer_data import refuse_newer
+from quorate.server.directory.private_files import keep_private
+from quorate.server.directory.upgrading import upgrade_directory
+from quorate.server.network.certificates import ClientTls
+from quorate.server.network.client_ports import open_port
+from quorate.server.network.draining import drain
+from quorate.server.network.listeners import BACKLOG, bind
+from quorate.server.network.logins import make_logins
+from quorate.server.network.peer_certificate import peer_tls, renewing
+from quorate.server.runtime.loop_lag import LoopLag
+from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
+from quorate.server.runtime.stopping import unless_stopped, watch_stop
+from quorate.server.runtime.supervision import Supervision
+from quorate.server.runtime.watched_node import WatchedNode
+from quorate.server.settings.cache_memory import cache_bytes
+from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.reloading import Reloading
 
 FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
 """Descriptors: all connections that the limits allow, and plenty for the store."""

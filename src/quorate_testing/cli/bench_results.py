@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from quorate.cli.options import json_option
-from quorate.cli.tables import show_table, table_of
+from quorate.cli.common.options import json_option
+from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.bench.plots import plot
 from quorate_testing.bench.results import FIGURES, Results, differences, ratios, read_results
 

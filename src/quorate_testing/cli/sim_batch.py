@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
 from quorate.cli.exit_codes import ERROR, INTERRUPTED, OK
-from quorate.cli.tables import show_table, table_of
+from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.cli.sim_story import VIOLATIONS_SHOWN, show_outcome
 from quorate_testing.sim.batch import Difference, run_batch, run_twice
 from quorate_testing.sim.coverage import EXPECTED, LONG_BATCH_RUNS

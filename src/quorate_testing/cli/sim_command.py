@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from quorate._compiled import run_upon_sources
-from quorate.cli.tables import show_table, table_of
+from quorate.cli.output.tables import show_table, table_of
 from quorate.core.errors import CallerError
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell

@@ -23,9 +23,9 @@ from quorate.core.errors import QuorateError, StartupError
 from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.core.ring.preference import PreferenceLists
 from quorate.core.ring.ring import Member
-from quorate.server.cluster_file import ClusterFile, found_cluster, write_cluster_file
-from quorate.server.data_directory import new_id
-from quorate.server.listeners import bind
+from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, write_cluster_file
+from quorate.server.directory.data_directory import new_id
+from quorate.server.network.listeners import bind
 
 NODES: Final = 5
 REPLICAS: Final = 3

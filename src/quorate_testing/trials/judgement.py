@@ -25,7 +25,7 @@ from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.ports import Engine, Space
 from quorate.core.record import Record, Sibling
-from quorate.server.data_directory import DataDirectory
+from quorate.server.directory.data_directory import DataDirectory
 from quorate_testing.sim import checkers
 from quorate_testing.sim.history import History, ReadEntry, Violation, WriteEntry
 from quorate_testing.sim.observer import Observer, readable_record

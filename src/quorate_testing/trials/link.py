@@ -13,7 +13,7 @@ from typing import Any
 
 import hiredis
 
-from quorate.client.protocol import encode
+from quorate.client.wire.protocol import encode
 from quorate.core.errors import Unavailable
 from quorate.core.limits import KIB
 

@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from quorate.client import commands
-from quorate.client.asynchronous_calls import AsyncCalls
-from quorate.client.collection_commands import CounterCommands
-from quorate.client.protocol import Command, Safety, encode
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.wire import commands
+from quorate.client.wire.collection_commands import CounterCommands
+from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import OutcomeUnknown, Unavailable

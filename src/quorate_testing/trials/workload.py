@@ -21,9 +21,9 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from quorate.client import commands
-from quorate.client.asynchronous_calls import AsyncCalls
-from quorate.client.protocol import Command
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.wire import commands
+from quorate.client.wire.protocol import Command
 from quorate.core.causality.context import decode_context
 from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS

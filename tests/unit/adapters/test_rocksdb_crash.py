@@ -16,10 +16,10 @@ import pytest
 
 from quorate._platform import remove_memory_file
 from quorate.adapters.storage import high_water_mark
-from quorate.adapters.storage import marker as marker_module
+from quorate.adapters.storage import shutdown_marker as marker_module
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
-from quorate.adapters.storage.marker import read_marker
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.shutdown_marker import read_marker
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Space, Witness
 

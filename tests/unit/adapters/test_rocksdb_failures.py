@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from rocksdict import Rdict, WriteBatch
 
-from quorate.adapters.storage.marker import MARKER_NAME, read_marker
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
 from quorate.core.errors import DamagedRecord, StartupError, StorageError
 from quorate.core.ports import OpenReport, Space
 

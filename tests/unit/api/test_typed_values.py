@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.api.typed_values import MEDIA_TYPES, siblings_of, typed_put
-from quorate.client.collection_commands import MapCommands
+from quorate.client.wire.collection_commands import MapCommands
 from quorate.core.cells import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
 from quorate.core.changes import ASSIGN, CLEAR, Change
 from quorate.core.errors import CallerError

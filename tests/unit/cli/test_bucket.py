@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.cli import cluster_link
+from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.core.buckets import BucketProperties
 from quorate.core.ring.succession import UNDER_WAY

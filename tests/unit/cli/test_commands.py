@@ -15,7 +15,7 @@ import hiredis
 import pytest
 
 from quorate.cli import exit_codes
-from quorate.cli.link import Link, reply_error
+from quorate.cli.connections.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
 from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, Unavailable
 

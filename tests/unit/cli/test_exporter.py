@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.export_format import Value, write_line
-from quorate.cli.exporter import Exporter
-from quorate.cli.retry import Patience
+from quorate.cli.common.retry import Patience
+from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.exporter import Exporter
 from quorate.client.values import Got
 from quorate.core.errors import CallerError
 

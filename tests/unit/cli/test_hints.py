@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.cli.main import run
-from quorate.cli.tables import size_text
+from quorate.cli.output.tables import size_text
 from tests.unit.cli.test_commands import ScriptedNode
 
 BOUND = 1 << 30

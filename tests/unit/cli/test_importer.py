@@ -13,12 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.cli import importer, retry
-from quorate.cli.export_format import Value, write_line
-from quorate.cli.importer import Importer, operation_id
-from quorate.cli.journal import Journal, Progress, fingerprint
-from quorate.cli.retry import Patience
-from quorate.cli.rows import Rejected, open_rows
+from quorate.cli.common import retry
+from quorate.cli.common.retry import Patience
+from quorate.cli.import_export import importer
+from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.importer import Importer, operation_id
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.rows import Rejected, open_rows
 from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, Unavailable
 
 

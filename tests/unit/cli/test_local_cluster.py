@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.local_cluster import NODES_MAX, PROCESSES_MAX, _members, base_port, plan_cluster
-from quorate.cli.supervisor import RunOptions, Supervisor
-from quorate.cli.up import _suggestions
+from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, base_port, plan_cluster
+from quorate.cli.nodes.supervisor import RunOptions, Supervisor
+from quorate.cli.nodes.up import _suggestions
 from quorate.core.errors import StartupError
+from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import DataDirectory, Retirement
-from quorate.server.founding import establish, identify
+from quorate.server.directory.data_directory import DataDirectory, Retirement
 from tests.conftest import plan_on_free_ports
 
 

@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
-from quorate.cli import cluster_link, confirmation, member_changes
+from quorate.cli.common import confirmation
+from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
+from quorate.cli.membership import changes
 from quorate.core.errors import Unavailable
 from tests.unit.cli.test_commands import ScriptedNode
 
@@ -135,8 +137,8 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A terminal at which the answers in the list are given."""
     answers: list[str] = []
     monkeypatch.setattr(confirmation, "check_answerable", lambda yes, as_json: None)
-    monkeypatch.setattr(member_changes, "check_answerable", lambda yes, as_json: None)
-    monkeypatch.setattr("quorate.cli.force.check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr("quorate.cli.membership.force.check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: answers.pop(0))
     return answers
 
@@ -285,7 +287,7 @@ def test_a_change_that_the_node_goes_by_a_moment_later_is_the_reason_all_the_sam
 def test_a_commit_that_is_refused_for_good_ends(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(member_changes, "CHANGE_SEEN_WITHIN_S", 0.0)
+    monkeypatch.setattr(changes, "CHANGE_SEEN_WITHIN_S", 0.0)
     cluster.commit = lambda command: b"-ERR no candidate 'n4' any more\r\n"  # type: ignore[method-assign]
     assert call(cluster, "join", "n4", "--yes") == 1
     assert "no candidate" in capfd.readouterr().err

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.cli import cluster_link, member_changes
+from quorate.cli.connections import cluster_link
+from quorate.cli.membership import changes
 from tests.unit.cli import test_membership
 from tests.unit.cli.test_membership import Cluster, call, steady, under_way
 
@@ -51,7 +52,7 @@ def test_the_node_that_was_asked_may_go_away_while_the_operator_thinks(
         gone.close = lambda: None  # type: ignore[method-assign]
         return "y"
 
-    monkeypatch.setattr(member_changes, "check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", answer)
     assert call(cluster, "join", "n4") == 0
     assert cluster.commits == [b"p1"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.member_changes_text import PlanProgress, is_granted, waits_of
+from quorate.cli.membership.descriptions import PlanProgress, is_granted, waits_of
 from tests.unit.cli.test_membership import JOIN, under_way
 
 

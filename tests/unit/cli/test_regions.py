@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.cli.bucket import property_texts
-from quorate.cli.regions import column, print_regions, regions_behind
-from quorate.cli.ring import print_ring
-from quorate.cli.show import print_replicas
-from quorate.cli.staleness import print_staleness
+from quorate.cli.data.bucket import property_texts
+from quorate.cli.inspection.ring import print_ring
+from quorate.cli.inspection.staleness import print_staleness
+from quorate.cli.inspection.status import print_replicas
+from quorate.cli.output.regions import column, print_regions, regions_behind
 from quorate.core.buckets import BucketProperties, BucketSettings
 from tests.unit.cli.test_membership import Cluster, call, cluster
 

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.cli import cluster_link
-from quorate.cli.cluster_link import ClusterLink
-from quorate.cli.restored_properties import restore_properties
+from quorate.cli.connections import cluster_link
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.recovery.restored_properties import restore_properties
 from quorate.core.buckets import BucketSettings, BucketTable
 from tests.unit.cli.test_commands import ScriptedNode
 from tests.unit.cli.test_membership import bulk

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.cli.export_format import Value, write_line
-from quorate.cli.rows import Rejected, Row, Rows, open_rows
+from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.rows import Rejected, Row, Rows, open_rows
 from quorate.core.errors import CallerError
 
 

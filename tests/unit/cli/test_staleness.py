@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from quorate.cli.inspection.staleness import share_text, staleness_text
 from quorate.cli.main import run
-from quorate.cli.staleness import share_text, staleness_text
 from quorate.core.staleness.trials import TIMES_MS
 from tests.unit.cli.test_commands import ScriptedNode
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.hosts import addresses_text
-from quorate.cli.status_rows import COLUMNS, hosts_of, status_row
+from quorate.cli.inspection.status_rows import COLUMNS, hosts_of, status_row
+from quorate.cli.output.hosts import addresses_text
 
 
 def member(name: str, port: int, tokens: int = 8, host: str = "h", **report: Any) -> dict[str, Any]:

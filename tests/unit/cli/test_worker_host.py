@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.cli.local_cluster import plan_cluster
-from quorate.cli.worker_host import WorkerHost, has_workers
+from quorate.cli.nodes.local_cluster import plan_cluster
+from quorate.cli.nodes.worker_host import WorkerHost, has_workers
 from quorate.core.errors import StartupError
 from quorate.core.limits import WORKERS_MAX
-from quorate.server.cluster_file import mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from quorate.server.data_directory import Candidate, DataDirectory
-from quorate.server.founding import establish, identify
+from quorate.server.directory.data_directory import Candidate, DataDirectory
 from tests.conftest import plan_on_free_ports
 from tests.free_ports import free_ports
 

@@ -6,9 +6,9 @@ from time import sleep
 import pytest
 
 import quorate.aio
-from quorate.client import streams
-from quorate.client.commands import ping_command, put_command
-from quorate.client.streams import Traffic
+from quorate.client.connections import streams
+from quorate.client.connections.streams import Traffic
+from quorate.client.wire.commands import ping_command, put_command
 from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
 from tests.unit.client.test_streams import connection_of, turn
 from tests.unit.client_fakes import FakeCluster, options

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from quorate.client import line as module
-from quorate.client.line import CLOSED, FULL, Line
+from quorate.client.connections import call_queue as module
+from quorate.client.connections.call_queue import CLOSED, FULL, CallQueue
 from quorate.core.limits import CALL_WAITING_MAX_MS
 
 
@@ -18,67 +18,67 @@ def loop():
     loop.close()
 
 
-def joined(loop: asyncio.AbstractEventLoop, line: Line, now_ms: float, patience_ms: float, retry: bool = False):
+def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, patience_ms: float, retry: bool = False):
     turn = loop.create_future()
-    line.join(turn, now_ms, patience_ms, retry)
+    queue.join(turn, now_ms, patience_ms, retry)
     return turn
 
 
 def test_first_come_first_served_but_retries_before_all_others(loop) -> None:
-    line = Line()
-    first, second = joined(loop, line, 0, 100), joined(loop, line, 0, 100)
-    retry = joined(loop, line, 0, 100, retry=True)
-    line.let_in(2, 1)
+    queue = CallQueue()
+    first, second = joined(loop, queue, 0, 100), joined(loop, queue, 0, 100)
+    retry = joined(loop, queue, 0, 100, retry=True)
+    queue.let_in(2, 1)
     assert retry.result() == first.result() == ""
     assert not second.done()
 
 
 def test_a_call_waits_as_long_as_the_line_moves_and_a_retry_until_its_time_is_over(loop) -> None:
-    line = Line()
-    others = [joined(loop, line, 0, 100) for _ in range(5)]
-    last = joined(loop, line, 0, 100)
+    queue = CallQueue()
+    others = [joined(loop, queue, 0, 100) for _ in range(5)]
+    last = joined(loop, queue, 0, 100)
     for now_ms in range(90, 540, 90):
-        retry = joined(loop, line, now_ms, 50, retry=True)
-        line.let_in(2, now_ms)
+        retry = joined(loop, queue, now_ms, 50, retry=True)
+        queue.let_in(2, now_ms)
         assert retry.done()
-        late = joined(loop, line, now_ms, 50, retry=True)
-        line.give_up(now_ms + 51)
+        late = joined(loop, queue, now_ms, 50, retry=True)
+        queue.give_up(now_ms + 51)
         assert "no room" in late.result()
     assert all(other.result() == "" for other in others)
-    line.give_up(549)
+    queue.give_up(549)
     assert not last.done()
-    line.give_up(550)
+    queue.give_up(550)
     assert "no room" in last.result()
 
 
 def test_nobody_waits_for_ever(loop) -> None:
-    line = Line()
-    last = joined(loop, line, 0, 1_000)
+    queue = CallQueue()
+    last = joined(loop, queue, 0, 1_000)
     for now_ms in range(0, CALL_WAITING_MAX_MS, 500):
-        line.moved_ms = now_ms
-        line.give_up(now_ms)
+        queue.moved_ms = now_ms
+        queue.give_up(now_ms)
         assert not last.done()
-    line.moved_ms = CALL_WAITING_MAX_MS
-    line.give_up(CALL_WAITING_MAX_MS)
+    queue.moved_ms = CALL_WAITING_MAX_MS
+    queue.give_up(CALL_WAITING_MAX_MS)
     assert last.done()
-    assert not line.calls
+    assert not queue.calls
 
 
 def test_cancelled_calls_take_no_place(loop) -> None:
-    line = Line()
-    cancelled, other = joined(loop, line, 0, 10), joined(loop, line, 0, 100)
+    queue = CallQueue()
+    cancelled, other = joined(loop, queue, 0, 10), joined(loop, queue, 0, 100)
     cancelled.cancel()
-    line.give_up(10)
-    assert len(line.calls) == 1
-    line.let_in(1, 20)
+    queue.give_up(10)
+    assert len(queue.calls) == 1
+    queue.let_in(1, 20)
     assert other.done()
 
 
 @pytest.mark.sources
 def test_a_full_line_and_a_closed_one_send_calls_away(loop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CALLS_WAITING_MAX", 2)
-    line = Line()
-    turns = [joined(loop, line, 0, 100) for _ in range(3)]
+    queue = CallQueue()
+    turns = [joined(loop, queue, 0, 100) for _ in range(3)]
     assert turns[2].result() == FULL
-    line.close()
+    queue.close()
     assert turns[0].result() == turns[1].result() == CLOSED

@@ -6,9 +6,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.client import asynchronous_calls, streams
-from quorate.client.commands import put_command
-from quorate.client.routing import FAR_MS, Node, Router
+from quorate.client.calls import asynchronous as asynchronous_calls
+from quorate.client.connections import streams
+from quorate.client.policy.routing import FAR_MS, Node, Router
+from quorate.client.wire.commands import put_command
 from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS
 from tests.long_lines import LongLines
 from tests.unit.client.test_routing import ring_of, router_of

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from quorate.client.protocol import AttemptFailure, FailureKind
-from quorate.client.routing import Node, Router
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.protocol import AttemptFailure, FailureKind
 from quorate.core.limits import RECONNECT_DELAY_MAX_MS
 from tests.unit.client.test_routing import ring_of
 from tests.unit.client_fakes import HANG, FakeCluster

@@ -6,9 +6,9 @@ import hiredis
 import msgspec
 import pytest
 
-from quorate.client.housekeeping import Timetable, learn_ring, replicas_of_buckets
-from quorate.client.protocol import AttemptFailure, Command, FailureKind
-from quorate.client.routing import Node, Router
+from quorate.client.policy.housekeeping import Timetable, learn_ring, replicas_of_buckets
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.limits import RING_POLL_INTERVAL_MS
 from quorate.core.ring.ring import Member, Ring

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.client.locks import Lease
+from quorate.client.policy.leases import Lease
 from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Got
 from quorate.core.causality.context import encode_context
@@ -80,7 +80,7 @@ def test_a_lock_that_cannot_be_released_ends_by_itself() -> None:
 
 def test_a_lock_that_took_longer_than_its_lifetime_is_taken_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [0.0, 0.0, 11.0]
-    monkeypatch.setattr("quorate.client.locks.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0])
+    monkeypatch.setattr("quorate.client.policy.leases.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0])
     bucket = OneKey()
     assert Lock(bucket, Lease("job", 10, 30)).acquire() == 2
     assert list(bucket.conditions[1]) == ["if_context"]

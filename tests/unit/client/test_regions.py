@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from quorate.client.commands import bucket_command, get_command, put_command
-from quorate.client.protocol import NO_SLOT
-from quorate.client.regions import Regions
-from quorate.client.ring_told import Keeping
-from quorate.client.routing import Node, Router
+from quorate.client.policy.regions import Regions
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.commands import bucket_command, get_command, put_command
+from quorate.client.wire.protocol import NO_SLOT
+from quorate.client.wire.ring_reply import Placement
 from quorate.core.errors import CallerError
 from quorate.core.limits import SLOTS
 from quorate.core.ring.claim import claim_regions
@@ -113,25 +113,25 @@ def test_another_loop_or_process_stays_in_the_region() -> None:
     router = measured_router(distances_ms={"eu": 80.0, "us": 2.0, "ap": 300.0}).renewed()
     assert router.regions.own == "us"
     assert {region_of(router, node) for node in router.replicas(b"b", 0)} == {"us"}
-    router.set_buckets({b"together": 3}, {b"together": Keeping(conflicts="none", regions="eu,us,ap")})
+    router.set_buckets({b"together": 3}, {b"together": Placement(conflicts="none", regions="eu,us,ap")})
     assert region_of(router, router.choose(b"together", put())) == "us"
 
 
 def test_buckets_that_other_regions_keep_are_asked_for_there() -> None:
     router = measured_router()
-    keeping = {
-        b"american": Keeping(regions="us,ap"),
-        b"decided": Keeping(conflicts="none", regions="ap"),
-        b"together": Keeping(conflicts="none", regions="eu,us,ap"),
-        b"each": Keeping(every_region=True),
+    placement = {
+        b"american": Placement(regions="us,ap"),
+        b"decided": Placement(conflicts="none", regions="ap"),
+        b"together": Placement(conflicts="none", regions="eu,us,ap"),
+        b"each": Placement(every_region=True),
     }
-    router.set_buckets(dict.fromkeys(keeping, 3), keeping)
-    found = {name: {region_of(router, node) for node in router.replicas(name, 0)} for name in keeping}
+    router.set_buckets(dict.fromkeys(placement, 3), placement)
+    found = {name: {region_of(router, node) for node in router.replicas(name, 0)} for name in placement}
     assert found == {b"american": {"us"}, b"decided": {"ap"}, b"together": {*NAMES}, b"each": {"eu"}}
     chosen = router.choose(b"together", put())
     assert chosen is not None and region_of(router, chosen) == "eu"
     read = get_command(b"each", "k", None)
-    waits = {name: (router.far_ms(name, put()), router.far_ms(name, read)) for name in (b"b", *keeping)}
+    waits = {name: (router.far_ms(name, put()), router.far_ms(name, read)) for name in (b"b", *placement)}
     change = bucket_command(b"b", {"n": 1})
     assert router.attempt_ms(chosen, change, 5_000.0, 5_000.0, 0, router.far_ms(b"", change)) == 5_000.0
     assert waits == {

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.client.protocol import NO_SLOT, AttemptFailure, FailureKind
-from quorate.client.routing import Node, Router
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.protocol import NO_SLOT, AttemptFailure, FailureKind
 from quorate.core.errors import CallerError
 from quorate.core.limits import RECONNECT_DELAY_MAX_MS, SLOTS
 from quorate.core.ring.preference import PreferenceLists

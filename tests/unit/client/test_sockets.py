@@ -9,11 +9,11 @@ from time import monotonic
 import pytest
 
 import quorate
-from quorate.client import sockets
-from quorate.client.commands import get_command, ping_command
-from quorate.client.introduction import Introduction
-from quorate.client.protocol import AttemptFailure, FailureKind, Reply
-from quorate.client.sockets import SocketNode
+from quorate.client.connections import sockets
+from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.sockets import SocketNode
+from quorate.client.wire.commands import get_command, ping_command
+from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
 from quorate.core.errors import Unavailable
 from tests.unit.client_fakes import HANG, FakeCluster
 

@@ -7,12 +7,13 @@ from typing import Any
 import pytest
 
 import quorate.aio
-from quorate.client import asynchronous_calls, streams
-from quorate.client.asynchronous_calls import Session
-from quorate.client.commands import ping_command
-from quorate.client.protocol import FailureKind
-from quorate.client.routing import Router
-from quorate.client.streams import Connection, StreamNode, Traffic
+from quorate.client.calls import asynchronous as asynchronous_calls
+from quorate.client.calls.asynchronous import Session
+from quorate.client.connections import streams
+from quorate.client.connections.streams import Connection, StreamNode, Traffic
+from quorate.client.policy.routing import Router
+from quorate.client.wire.commands import ping_command
+from quorate.client.wire.protocol import FailureKind
 from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.core.limits import (
     CALLS_IN_FLIGHT_MAX,

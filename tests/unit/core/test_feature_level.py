@@ -7,13 +7,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.cli.problems import problems_of
+from quorate.cli.inspection.problems import problems_of
 from quorate.core.errors import PeerError, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.ring.metadata import of_another_cluster, of_value, to_value
 from quorate.core.store import Admin, Failure, MembershipChange
-from quorate.server.cluster_file import read_cluster_file, write_cluster_file
-from quorate.server.data_directory import DataDirectory, Identity
+from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
+from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.server.test_data_directory import cluster_of
 

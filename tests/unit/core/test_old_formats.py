@@ -11,9 +11,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.cli.export_format import Value, marked, write_line
-from quorate.cli.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
-from quorate.cli.rows import open_rows
+from quorate.cli.import_export.export_format import Value, marked, write_line
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
+from quorate.cli.import_export.rows import open_rows
 from quorate.core.causality.actor import epoch_of, first_epoch, member_of
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.dotted_version_vectors import context_after, context_of, sync, update
@@ -27,7 +27,7 @@ from quorate.core.registers import decode_register, encode_register
 from quorate.core.ring.metadata import of_value
 from quorate.core.ring.ring import Ring
 from quorate.server.configuration import decode_secret
-from quorate.server.documents import write_document
+from quorate.server.directory.json_files import write_document
 from tests import format_1
 from tests.format_1 import A, B, context, record, sibling
 

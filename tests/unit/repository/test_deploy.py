@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from quorate.cli.start import configuration_of, start_command
+from quorate.cli.nodes.start import configuration_of, start_command
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.process import FILES_WANTED
 

@@ -16,7 +16,11 @@ FUNCTION_LINES_MAX = 50
 LONG_FUNCTIONS: frozenset[str] = frozenset()
 """`path::function`."""
 PATIENT_FILES = frozenset(
-    {"src/quorate/server/data_directory.py", "src/quorate/cli/cluster_link.py", "src/quorate/cli/link.py"}
+    {
+        "src/quorate/server/directory/data_directory.py",
+        "src/quorate/cli/connections/cluster_link.py",
+        "src/quorate/cli/connections/link.py",
+    }
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
 on at a change of membership asks again now and then, and one with a time limit until that is reached."""

@@ -9,7 +9,7 @@ import pytest
 
 from quorate._platform import memory_bytes
 from quorate.core.limits import MIB
-from quorate.server.memory import CacheBytes, cache_bytes
+from quorate.server.settings.cache_memory import CacheBytes, cache_bytes
 
 GIB = 1024 * MIB
 

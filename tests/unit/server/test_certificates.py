@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.core.errors import StartupError
-from quorate.server import certificates
-from quorate.server.certificates import ClientTls, read_certificate
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
+from quorate.server.network import certificates
+from quorate.server.network.certificates import ClientTls, read_certificate
 from tests.certificates import DAY_S, Authority
 
 LOCAL = "127.0.0.1:7501"

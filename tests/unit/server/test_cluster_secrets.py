@@ -13,7 +13,7 @@ from quorate.core.ring.metadata import ClusterMetadata, of_another_cluster, of_v
 from quorate.core.ring.secrets import ClusterSecret, id_of_key
 from quorate.core.ring.transition import staged
 from quorate.core.wire.handshake import Credentials
-from quorate.server.cluster_secrets import SecretsInUse, credentials_of
+from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
 from tests.peer_cluster import CLUSTER_ID, make_member
 
 OLD, NEW = ClusterSecret("an old secret of the cluster", "0a" * 32), ClusterSecret("0b" * 32, "0c" * 32)

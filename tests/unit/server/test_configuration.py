@@ -7,10 +7,9 @@ from pathlib import Path
 import click
 import pytest
 
-from quorate.cli.start import start_command
-from quorate.cli.up import up_command
+from quorate.cli.nodes.start import start_command
+from quorate.cli.nodes.up import up_command
 from quorate.core.errors import CallerError, StartupError
-from quorate.server.addresses import is_loopback, parse_address
 from quorate.server.configuration import (
     NodeConfiguration,
     check_advertised,
@@ -18,6 +17,7 @@ from quorate.server.configuration import (
     decode_secret,
     load_configuration,
 )
+from quorate.server.settings.addresses import is_loopback, parse_address
 
 
 def write(path: Path, text: str) -> Path:

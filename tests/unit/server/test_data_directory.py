@@ -15,12 +15,18 @@ import pytest
 from quorate.adapters.transport.tls import make_tls
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
-from quorate.server import documents
-from quorate.server.cluster_file import ClusterFile, found_cluster, mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import (
+    ClusterFile,
+    found_cluster,
+    mark_served,
+    read_cluster_file,
+    write_cluster_file,
+)
+from quorate.server.cluster.identity import Standing, establish, identify
+from quorate.server.cluster.joining import check_membership, prepare
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from quorate.server.data_directory import Candidate, DataDirectory
-from quorate.server.founding import Standing, establish, identify
-from quorate.server.joining import check_membership, prepare
+from quorate.server.directory import json_files
+from quorate.server.directory.data_directory import Candidate, DataDirectory
 from tests.free_ports import free_ports
 
 
@@ -313,7 +319,7 @@ def test_a_damaged_note_is_never_taken_for_none(tmp_path: Path, file_name: str) 
     """A node that has left must not come back because a byte has flipped."""
     (tmp_path / file_name).write_bytes(b"{}")
     assert file_name in settle_error(tmp_path)
-    documents.write_document(tmp_path / file_name, {"format": "x"})
+    json_files.write_document(tmp_path / file_name, {"format": "x"})
     assert file_name in settle_error(tmp_path)
 
 
@@ -325,7 +331,7 @@ def test_a_store_without_an_identity_is_not_adopted(tmp_path: Path) -> None:
 
 def test_a_directory_in_use_names_its_holder(tmp_path: Path) -> None:
     script = (
-        "import sys, pathlib; from quorate.server.data_directory import DataDirectory\n"
+        "import sys, pathlib; from quorate.server.directory.data_directory import DataDirectory\n"
         "d = DataDirectory.open(pathlib.Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
     )
     holder = subprocess.Popen(
@@ -357,16 +363,16 @@ def test_a_full_disk_at_any_step_leaves_the_old_document(
 ) -> None:
     """ENOSPC at every metadata write, old state intact."""
     path = tmp_path / "document.json"
-    documents.write_document(path, {"generation": 1})
+    json_files.write_document(path, {"generation": 1})
 
     def full(*_: object, **__: object) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, call, full)
     with pytest.raises(OSError, match="No space"):
-        documents.write_document(path, {"generation": 2})
+        json_files.write_document(path, {"generation": 2})
     monkeypatch.undo()
-    assert documents.read_document(path, "it", "") == {"generation": 1}
+    assert json_files.read_document(path, "it", "") == {"generation": 1}
     assert [entry.name for entry in tmp_path.iterdir()] == ["document.json"]
 
 
@@ -377,7 +383,7 @@ def test_a_birth_that_the_disk_cut_short_can_be_repeated(tmp_path: Path, monkeyp
     def full(path: Path, *_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr("quorate.server.data_directory.write_document", full)
+    monkeypatch.setattr("quorate.server.directory.data_directory.write_document", full)
     with pytest.raises(StartupError, match="the disk is full; make room"):
         begin(NodeConfiguration(new_cluster=True), directory)
     monkeypatch.undo()
@@ -391,9 +397,9 @@ def test_a_birth_that_the_disk_cut_short_can_be_repeated(tmp_path: Path, monkeyp
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, body: write(descriptor, bytes(body)[:3]))
-    documents.write_document(tmp_path / "d", {"text": "long enough for several writes"})
+    json_files.write_document(tmp_path / "d", {"text": "long enough for several writes"})
     monkeypatch.undo()
-    assert documents.read_document(tmp_path / "d", "it", "") == {"text": "long enough for several writes"}
+    assert json_files.read_document(tmp_path / "d", "it", "") == {"text": "long enough for several writes"}
 
 
 def test_a_cluster_file_that_others_could_read_is_closed_again(tmp_path: Path) -> None:

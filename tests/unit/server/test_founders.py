@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from quorate.core.messages import Candidacy
-from quorate.server.founders import Founders
+from quorate.server.cluster.founders import Founders
 
 PEERS = ["h1:7601", "h2:7601", "h3:7601"]
 

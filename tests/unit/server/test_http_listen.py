@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from quorate.core.errors import StartupError
+from quorate.server.cluster.identity import Standing, establish, identify
 from quorate.server.configuration import load_configuration
-from quorate.server.data_directory import DataDirectory
-from quorate.server.founding import Standing, establish, identify
+from quorate.server.directory.data_directory import DataDirectory
 
 SECRET = "a secret of more than sixteen bytes"
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from quorate.server.output import LineWriter, LogHandler
+from quorate.server.runtime.output import LineWriter, LogHandler
 
 F_SETPIPE_SZ = 1031
 
@@ -55,7 +55,7 @@ def test_a_reader_that_is_gone_is_no_error(pipe: tuple[int, int]) -> None:
 
 def test_a_log_line_has_time_level_and_node(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     reading, writing = pipe
-    monkeypatch.setattr("quorate.server.output.STDERR", writing)
+    monkeypatch.setattr("quorate.server.runtime.output.STDERR", writing)
     handler = LogHandler("n1")
     record = logging.LogRecord("quorate", logging.WARNING, "", 0, "two\nlines of %s", ("text",), None)
     record.created, record.msecs = 1_500_000_000.25, 250.0
@@ -67,7 +67,7 @@ def test_a_log_line_for_machines_has_the_id_of_its_request(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reading, writing = pipe
-    monkeypatch.setattr("quorate.server.output.STDERR", writing)
+    monkeypatch.setattr("quorate.server.runtime.output.STDERR", writing)
     record = logging.LogRecord("quorate.http", logging.WARNING, "", 0, "two\nlines of %s", ("text",), None)
     record.created, record.msecs = 1_500_000_000.25, 250.0
     record.request_id = "r-7"

@@ -16,10 +16,10 @@ import pytest
 import uvloop
 
 from quorate.core.limits import MIB, TLS_STRANGER_BYTES
-from quorate.server import tls_port
-from quorate.server.certificates import read_certificate
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.tls_port import TlsPort
+from quorate.server.network import tls_port
+from quorate.server.network.certificates import read_certificate
+from quorate.server.network.tls_port import TlsPort
 from tests.certificates import Authority
 
 HOST = "127.0.0.1"

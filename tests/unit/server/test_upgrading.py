@@ -12,13 +12,13 @@ import msgspec
 import pytest
 from rocksdict import Options, Rdict
 
-from quorate.adapters.storage.marker import read_marker
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.shutdown_marker import read_marker
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.first_release import runs_first_release
-from quorate.cli.local_cluster import plan_cluster
-from quorate.cli.worker_host import run_host
+from quorate.cli.nodes.local_cluster import plan_cluster
+from quorate.cli.nodes.worker_host import run_host
 from quorate.core.envelope import unpack
 from quorate.core.errors import NewerFormat, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
@@ -35,14 +35,14 @@ from quorate.core.tombstone_collection_stamps import CollectionStamps
 from quorate.node.ring.gossip import GENERATION_KEY
 from quorate.node.storage.documents import opened, sealed
 from quorate.node.storage.stamps import PREFIX as STAMPS_PREFIX
-from quorate.server import upgrading
 from quorate.server.backups.parts import Part, chosen_backup, verify
-from quorate.server.cluster_file import keep_secret, read_cluster_file
+from quorate.server.checks.doctor import examine
+from quorate.server.cluster.cluster_file import keep_secret, read_cluster_file
+from quorate.server.cluster.detaching import detach
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.data_directory import DataDirectory
-from quorate.server.detaching import detach
-from quorate.server.doctor import examine
-from quorate.server.documents import read_document, write_document
+from quorate.server.directory import upgrading
+from quorate.server.directory.data_directory import DataDirectory
+from quorate.server.directory.json_files import read_document, write_document
 from quorate.server.process import run_node
 from tests import format_1
 from tests.format_1 import A, files_of, hint, key_of, ledger, record, ring, sibling, stored

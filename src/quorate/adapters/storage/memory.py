@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from quorate.adapters.storage.ordered import OrderedKeys
+from quorate.adapters.storage.ordered_set import OrderedKeys
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Scheduler, Space, WriteOperation
 

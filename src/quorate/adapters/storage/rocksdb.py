@@ -29,13 +29,12 @@ from msgspec.structs import replace
 from rocksdict import ColumnFamily, Rdict, WriteBatch
 
 from quorate._platform import flush_drive
+from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.background_threads import lower_background_priority
+from quorate.adapters.storage.directory_check import Presence
 from quorate.adapters.storage.failures import open_error, read_error, sync_error, write_error
-from quorate.adapters.storage.files import sync_directory
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
-from quorate.adapters.storage.marker import Marker, read_marker, write_marker
-from quorate.adapters.storage.presence import Presence
 from quorate.adapters.storage.rocksdb_copy import copy_running_database
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_of, open_database
 from quorate.adapters.storage.rocksdb_options import (
@@ -45,6 +44,7 @@ from quorate.adapters.storage.rocksdb_options import (
     purging,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
+from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 

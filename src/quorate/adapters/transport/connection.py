@@ -37,9 +37,9 @@ from typing import Final, Protocol, cast
 from msgspec.structs import replace
 
 from quorate._platform import set_socket_option
+from quorate.adapters.transport.address_check import checked
 from quorate.adapters.transport.candidate_proof import proven_key
-from quorate.adapters.transport.peers import PeerCounters
-from quorate.adapters.transport.returning import checked
+from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.adapters.transport.tls import channel_of
 from quorate.core.errors import PeerError
 from quorate.core.limits import (

@@ -9,7 +9,7 @@ connections can be opened in one direction alone, the wrong one; for a peer that
 because a removed node that comes back must meet somebody who tells it, though nobody dials it any more.
 A node that is not where the ring says is eager towards all (see `tcp.py`), since most peers cannot dial it.
 
-If all members have moved at once, nobody is where the ring says. Then some attempts go elsewhere (`meeting.py`): the
+If all members have moved at once, nobody is where the ring says. Then some attempts go elsewhere (`moved_members`): the
 handshake tells whether they led to the right member.
 
 The pause doubles with every attempt that led to nothing, up to `RECONNECT_DELAY_MAX_MS`; a connection that lasted

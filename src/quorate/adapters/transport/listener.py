@@ -15,7 +15,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from quorate.adapters.transport.peers import OnceLog
+from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tls import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, PeerTls
 from quorate.core.errors import StartupError
 from quorate.core.limits import PEER_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX

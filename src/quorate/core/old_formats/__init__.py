@@ -1,4 +1,4 @@
-"""Readers of formats that earlier releases wrote. All of them are pure; `server.upgrading` applies them to a directory.
+"""Pure readers of formats that earlier releases wrote. `server.directory.upgrading` applies them to a directory.
 
 Data format 1, of the first release, has these differences from the present format 2:
 

@@ -98,7 +98,7 @@ class RegisterVotes:
         engine = self._ports.engine
         lost_writes = engine.report.may_have_lost_writes and not self._view.registers_synced
         lost_memory = self._rings.chain.memory is Memory.LOST
-        # A store that was copied with all others (`server.detaching`) holds records of another moment than they do.
+        # Stores that were detached together (`server.cluster.detaching`) were copied at different moments.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if lost_memory or lost_writes or self._promises.damaged:
             self._forget_all()

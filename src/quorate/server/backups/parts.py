@@ -29,7 +29,7 @@ from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.limits import MIB
 from quorate.core.ring.coverage import uncovered_partitions
 from quorate.core.ring.metadata import ClusterMetadata
-from quorate.server.documents import read_as, reason
+from quorate.server.directory.json_files import read_as, reason
 
 PART_NAME: Final = "part.json"
 STORE_NAME: Final = "store"

@@ -21,8 +21,8 @@ from quorate.core.store import Admin, Failure
 from quorate.node.node import Node
 from quorate.server.backups.parts import Part, StoredFile, is_id
 from quorate.server.backups.writer import PartWriter, Progress, prune
-from quorate.server.data_directory import Identity
-from quorate.server.documents import reason
+from quorate.server.directory.data_directory import Identity
+from quorate.server.directory.json_files import reason
 
 PROGRESS_MS: Final = 200.0
 STOP_TIMEOUT_S: Final = 10.0

@@ -25,8 +25,8 @@ from typing import Final
 from xxhash import xxh3_128
 
 from quorate._platform import drop_from_page_cache, lower_thread_priority, sync_file
+from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.background_threads import NICENESS
-from quorate.adapters.storage.files import sync_directory
 from quorate.core.errors import QuorateError, StartupError
 from quorate.core.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
 from quorate.server.backups.parts import (
@@ -42,7 +42,7 @@ from quorate.server.backups.parts import (
     read_backup,
     read_part,
 )
-from quorate.server.documents import reason, write_document
+from quorate.server.directory.json_files import reason, write_document
 
 _REMOVED: Final = ".removed"
 

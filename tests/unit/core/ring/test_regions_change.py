@@ -7,7 +7,7 @@ import pytest
 
 from quorate.core.store import Failure, MembershipChange, PutResult
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.reloading import Reloading
+from quorate.server.settings.reloading import Reloading
 from tests.property.transition_model import member
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster

@@ -1,4 +1,4 @@
-"""Copies of all stores become a cluster of their own (`server.detaching`): their registers are of different moments."""
+"""Detached copies of all stores (`server.cluster.detaching`) hold registers of different moments."""
 
 from __future__ import annotations
 

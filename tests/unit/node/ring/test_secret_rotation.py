@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.cli.problems import problems_of
+from quorate.cli.inspection.problems import problems_of
 from quorate.core.membership.ring_consensus import Announcement, RingAsk
 from quorate.core.ring.metadata import of_value
 from quorate.core.ring.secrets import ClusterSecret, id_of_key

@@ -1,0 +1,1 @@
+"""Commands for users and the cluster secret."""

@@ -1,0 +1,135 @@
+"""secret rotate, show: the secret that new nodes need to ask to join.
+
+It never passes the client port, so a password of clients is not enough to learn it: `show` reads it from the data
+directory of a member.
+"""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from quorate.cli.common.confirmation import check_answerable, yes_option
+from quorate.cli.common.options import json_option, node_options
+from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
+from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
+from quorate.cli.output.tables import show_document, show_line
+from quorate.core.errors import StartupError
+
+REMOVED = "a removed node that may still have writes to hand over"
+_WAY_BACK = (
+    " To bring it back, copy cluster.json from the data directory of a running node to its host, and start it once "
+    "with `quorate start --data DIR --cluster cluster.json`."
+)
+
+
+@click.group("secret", epilog="\b\nExamples:\n  quorate secret rotate\n  quorate secret show --data /var/lib/quorate")
+def secret_command() -> None:
+    """Change the cluster secret, or print it for new nodes."""
+
+
+@secret_command.command("show", epilog="\b\nExample:\n  quorate secret show --data /var/lib/quorate")
+@click.option(
+    "--data",
+    required=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Data directory of a running node.",
+)
+@json_option
+def show_command(data: Path, as_json: bool) -> None:
+    """Print the cluster secret, which a new node needs to ask to join.
+
+    Set it as QUORATE_SECRET, or as `secret` in the configuration of the new node.
+    """
+    from quorate.server.cluster.cluster_file import read_cluster_file  # noqa: PLC0415 - `rotate` does without
+
+    found = [*data.glob("cluster.json"), *sorted(data.glob("*/cluster.json"))]
+    cluster = read_cluster_file(found[-1]) if found else None
+    if cluster is None:
+        raise StartupError(f"{data} holds no node. Name the data directory of a node that is a member")
+    show_document({"secret": cluster.secret}, as_json, lambda document: click.echo(document["secret"]))
+
+
+@secret_command.command("rotate", epilog="\b\nExample:\n  quorate secret rotate")
+@click.option(
+    "--now",
+    is_flag=True,
+    help="Do not wait for nodes that are down, or that were removed and may still have writes to hand over.",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.IntRange(1),
+    default=3600,
+    metavar="SECONDS",
+    help="Time to wait for nodes that are down.  [default: 3600]",
+)
+@yes_option
+@node_options
+def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: str | None, as_json: bool) -> int:
+    """Replace the cluster secret and the members' key while the cluster runs.
+
+    First all members accept a new secret beside the old one, then they drop the old one. No connection is closed. If
+    you interrupt the command, both stay valid: run it again to continue.
+
+    A node that is down when the old secret is dropped cannot reconnect. The command waits for it, unless you
+    add --now. Start such a node with --cluster FILE, a copy of the cluster.json of a running node.
+
+    Afterwards, update the configuration of the nodes. They need it to join, and to return after they have lost their
+    disk. `quorate secret show` prints the new secret.
+    """
+    if now:
+        check_answerable(yes, as_json)
+    with ClusterLink(node, password) as link:
+        link.learn_members()
+        document = link.question("KV.SECRET", "BEGIN", write=True)
+        document = _wait(link, document, 0 if now else timeout_s)
+        needed = needed_by(document)
+        if needed and not now:
+            show_document(document, as_json, _print)
+            return UNAVAILABLE
+        if needed and not yes and not click.confirm(f"Cut off {', '.join(needed)}?", err=True):
+            click.echo("both secrets stay valid", err=True)
+            return ERROR
+        if document["rotating"]:
+            document = link.question("KV.SECRET", "FINISH", *(["NOW"] if now else []), write=True)
+            document["cut_off"] = needed
+    show_document(document, as_json, _print)
+    return OK
+
+
+def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+    """Until all members accept the new secret; a member that runs needs a moment."""
+    ends_at = time.monotonic() + max(timeout_s, 2 * POLL_INTERVAL_S)
+    said: list[str] = []
+    while document["rotating"] and (needed := needed_by(document)):
+        if time.monotonic() > ends_at:
+            break
+        if needed != said and timeout_s:
+            click.echo(f"Both secrets are valid. Waiting for {', '.join(needed)}", err=True)
+            said = needed
+        pause()
+        document = link.question("KV.SECRET", "STATUS")
+    return document
+
+
+def needed_by(document: dict[str, Any]) -> list[str]:
+    """Who would be cut off if the old secret were dropped now."""
+    return [*document.get("missing", []), *([REMOVED] if document.get("owes") else [])]
+
+
+def _print(document: dict[str, Any]) -> None:
+    if document["rotating"]:
+        show_line(
+            f"Both secrets are valid, because the old one is still needed by {', '.join(needed_by(document))}. "
+            "Run the command again to continue, or add --now to cut them off."
+        )
+    else:
+        show_line(
+            "The cluster accepts only its new secret. `quorate secret show --data DIR` prints it on a member's host."
+        )
+        for name in document.get("cut_off", []):
+            show_line(f"Cut off: {name}.{'' if name == REMOVED else _WAY_BACK}")

@@ -1,0 +1,190 @@
+"""user list, set, password, delete: who may do what with the cluster.
+
+A password is hashed here, so that no other program sees it. It comes from a prompt, a file or the environment: other
+users of the machine can read command lines.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import msgspec
+
+from quorate.cli.common.options import node_options
+from quorate.cli.connections.link import Link
+from quorate.cli.output.tables import show_document
+from quorate.core.errors import CallerError
+from quorate.core.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
+from quorate.server.directory.json_files import reason
+
+GENERATED_BYTES: Final = 32
+NEW_PASSWORD: Final = "QUORATE_NEW_PASSWORD"
+
+
+def new_password_options(function: Any) -> Any:
+    """Where a new password comes from, if it is not to be generated."""
+    function = click.option(
+        "--password-file", type=click.Path(path_type=Path), help="Read the new password from the first line of a file."
+    )(function)
+    return click.option("--ask", is_flag=True, help="Ask for the new password.")(function)
+
+
+@click.group(
+    "user",
+    epilog="\b\nExample:\n  quorate user set shop --read catalog --write 'carts*'",
+)
+def user_command() -> None:
+    """Show and change users, their rights and passwords.
+
+    The user `default` always has every right. Its password is in the configuration of the nodes.
+    """
+
+
+@user_command.command("list", epilog="\b\nExample:\n  quorate user list --json")
+@node_options
+def list_command(node: str, password: str | None, as_json: bool) -> None:
+    """List users and their rights."""
+    with Link(node, password) as link:
+        show_document(link.document("KV.USERS"), as_json, _print_all)
+
+
+@user_command.command(
+    "set",
+    epilog="\b\nExamples:\n  quorate user set shop --read catalog --write 'carts*'\n"
+    "  quorate user set anna --admin --ask",
+)
+@click.argument("name")
+@click.option(
+    "--read", multiple=True, metavar="BUCKET", help="A bucket that the user may read; 'app*' matches a prefix."
+)
+@click.option("--write", multiple=True, metavar="BUCKET", help="A bucket that the user may read and write.")
+@click.option("--admin/--no-admin", default=None, help="Give the user every right.")
+@new_password_options
+@node_options
+def set_command(
+    name: str,
+    read: tuple[str, ...],
+    write: tuple[str, ...],
+    admin: bool | None,
+    password_file: Path | None,
+    ask: bool,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> None:
+    """Add the user NAME, or change the rights of one.
+
+    A new user gets a password of 256 random bits, which is shown once, unless you give one: with --ask, --password-file
+    or in QUORATE_NEW_PASSWORD. --read and --write replace the buckets that the user had; --read '' removes them.
+    Changes apply immediately, also for open connections.
+    """
+    change = UserChange(_buckets(read), _buckets(write), admin)
+    with Link(node, password) as link:
+        if name in link.document("KV.USERS"):
+            if ask or password_file:
+                raise CallerError(f"user '{name}' exists. To change the password, run `quorate user password {name}`")
+            link.document("KV.USER", "SET", name, msgspec.json.encode(change), write=True)
+            return
+        _set_password(link, name, change, _new_password(name, password_file, ask), as_json)
+    if password is None:
+        click.echo(
+            "warning: this cluster has no password, so clients that do not log in have every right. Set `password` in"
+            " the configuration of the nodes",
+            err=True,
+        )
+
+
+@user_command.command(
+    "password",
+    epilog="\b\nExample:\n  quorate user password shop\n  quorate user password shop --drop-old",
+)
+@click.argument("name")
+@click.option("--drop-old", is_flag=True, help="Make only the newest password valid.")
+@new_password_options
+@node_options
+def password_command(
+    name: str,
+    drop_old: bool,
+    password_file: Path | None,
+    ask: bool,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> None:
+    """Change the password of the user NAME, in two steps.
+
+    The first step adds a new password, and the old one stays valid. Once all clients use the new one, --drop-old ends
+    the old one, and closes connections that still use it.
+    """
+    with Link(node, password) as link:
+        if drop_old:
+            link.document("KV.USER", "SET", name, msgspec.json.encode(UserChange(drop_old=True)), write=True)
+            return
+        if name not in link.document("KV.USERS"):
+            raise CallerError(f"there is no user '{name}'. `quorate user list` shows all")
+        _set_password(link, name, UserChange(), _new_password(name, password_file, ask), as_json)
+    click.echo(
+        "The old password stays valid. When all clients use the new one, run "
+        f"`quorate user password {name} --drop-old`.",
+        err=True,
+    )
+
+
+@user_command.command("delete", epilog="\b\nExample:\n  quorate user delete shop")
+@click.argument("name")
+@node_options
+def delete_command(name: str, node: str, password: str | None, as_json: bool) -> None:
+    """Delete the user NAME, and close its connections."""
+    with Link(node, password) as link:
+        link.document("KV.USER", "DELETE", name, write=True)
+
+
+def _buckets(given: tuple[str, ...]) -> list[str] | None:
+    """None: the option was not given, so nothing changes."""
+    return [bucket for bucket in given if bucket] if given else None
+
+
+def _new_password(name: str, file: Path | None, ask: bool) -> str:
+    """The password that a person has chosen; empty: generate one. Raises `CallerError`."""
+    if ask:
+        if not sys.stdin.isatty():
+            raise CallerError(f"--ask needs a terminal. Use --password-file, or {NEW_PASSWORD}")
+        chosen: str = click.prompt(f"New password of {name}", hide_input=True, confirmation_prompt=True, err=True)
+    elif file is not None:
+        try:
+            chosen = file.read_text(encoding="utf-8").partition("\n")[0]
+        except (OSError, UnicodeDecodeError) as error:
+            cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
+            raise CallerError(f"cannot read the password from {file}: {cause}") from None
+    else:
+        chosen = os.environ.get(NEW_PASSWORD, "")
+        if not chosen:
+            return ""
+    check_password(chosen)
+    return chosen
+
+
+def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
+    """Make `chosen` valid, or a password that is generated and shown."""
+    password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
+    hashed = (hash_slowly if chosen else hash_random)(password.encode(), secrets.token_bytes(SALT_BYTES))
+    body = f"{hashed.kind}:{hashed.salt.hex()}:{hashed.digest.hex()}"
+    link.document("KV.USER", "SET", name, msgspec.json.encode(change), body, write=True)
+    if not chosen:
+        click.echo(f"Password of {name}, which is not shown again:", err=True)
+        show_document({"user": name, "password": password}, as_json, lambda document: click.echo(document["password"]))
+
+
+def _print_all(document: dict[str, Any]) -> None:
+    if not document:
+        click.echo("there is no user but 'default', which has every right")
+    for name, user in document.items():
+        rights = ["admin"] if user["admin"] else []
+        rights += [f"{right} {' '.join(user[right])}" for right in ("read", "write") if user[right]]
+        changing = "  (an old password is still valid)" if user["passwords"] > 1 else ""
+        click.echo(f"{name}  {', '.join(rights) or 'no rights'}{changing}")

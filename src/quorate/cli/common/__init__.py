@@ -1,0 +1,1 @@
+"""Options, prompts and retries that many commands share."""

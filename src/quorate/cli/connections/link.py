@@ -1,0 +1,174 @@
+"""One connection to one node, for commands that ask a question and end.
+
+Deliberately not the client library as a whole: a command makes one or two requests, so learning the ring first would
+cost more than the node's forwarding does, and `--node` has to mean this node and no other. If it names several, the
+first that answers is meant. Connection and error replies are those of the client.
+
+A command that was given a time limit uses it: what was certainly not done is tried again until then.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import time
+from collections.abc import Callable
+from typing import Any
+
+from quorate.cli.connections.tls import encrypted
+from quorate.client.connections.credentials import login_arguments
+from quorate.client.connections.sockets import Connection
+from quorate.client.policy.pauses import Pauses
+from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
+from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
+from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.server.directory.json_files import reason
+from quorate.server.settings.addresses import parse_address
+
+CONNECT_TIMEOUT_S = 5.0
+REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
+"""Longer than any deadline a node keeps: only a node that hangs is given up on our side."""
+
+_ERRORS: dict[FailureKind, type[QuorateError]] = {
+    FailureKind.REFUSED: CallerError,
+    FailureKind.WRONG_TYPE: CallerError,
+    FailureKind.FORBIDDEN: Forbidden,
+    FailureKind.NOT_SENT: Unavailable,
+    FailureKind.UNAVAILABLE: Unavailable,
+    FailureKind.UNKNOWN: OutcomeUnknown,
+    FailureKind.MALFORMED: PeerError,
+}
+
+
+class PasswordRefused(CallerError):
+    """A node does not accept the password. Another one may, while it is being changed."""
+
+
+class Link:
+    """A connection to a node at `addresses` ("host:port,…"); raises `Unavailable` if none answers there.
+
+    `patience_ms`: so long it goes on trying, to connect and to have each command done; None: not at all.
+    """
+
+    def __init__(
+        self,
+        addresses: str,
+        password: str | None = None,
+        reply_timeout_s: float = REPLY_TIMEOUT_S,
+        patience_ms: float | None = None,
+    ) -> None:
+        self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
+        self._address = next(iter(self._addresses))
+        """Where it is connected, or was."""
+        self._password = password
+        self._reply_timeout_s = reply_timeout_s
+        self._patience_ms = patience_ms
+        self._connection: Connection | None = None
+        self._patiently(self._connect)
+
+    def command(self, *arguments: bytes | str | int, write: bool = False) -> Any:
+        """The reply to one command: bytes, int, None or a list of such.
+
+        Raises the error that the node reports. If the connection is lost first: `OutcomeUnknown` for a `write`,
+        `Unavailable` for anything else.
+        """
+        return self._patiently(lambda: self._exchange(arguments, write))
+
+    def _patiently(self, attempt: Callable[[], Any]) -> Any:
+        """What `attempt` returns, which was not done as long as it raises `Unavailable`."""
+        pauses = Pauses(time.monotonic() * 1000 + (self._patience_ms or 0))
+        while True:
+            try:
+                return attempt()
+            except Unavailable as error:
+                retry_after_ms = error.retry_after_ms if isinstance(error, Overloaded) else 0
+                pause_ms = pauses.next_ms(time.monotonic() * 1000, retry_after_ms)
+                if not pause_ms:
+                    raise
+                time.sleep(pause_ms / 1000)
+
+    def _exchange(self, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
+        if self._connection is not None and not self._connection.usable():
+            self.close()
+        return self._ask(self._connection or self._connect(), arguments, write)
+
+    def _ask(self, connection: Connection, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
+        texts = [
+            each if isinstance(each, bytes) else str(each).encode("utf-8", "surrogateescape") for each in arguments
+        ]
+        reply = connection.exchange(encode(*texts), self._reply_timeout_s * 1000)
+        if isinstance(reply, AttemptFailure):
+            self.close()
+            lost = f"{self._address} did not answer: {reply.message}"
+            if write:
+                raise OutcomeUnknown(f"{lost}; the command may have taken effect. Check before you repeat it")
+            raise Unavailable(f"{lost}; the node has stopped, or this is not its client port")
+        if isinstance(reply, Exception):
+            raise reply_error(str(reply))
+        return reply
+
+    def _connect(self) -> Connection:
+        """Connect to the first address whose node answers and accepts the password; each is asked once."""
+        problems: dict[str, QuorateError] = {}
+        for address in self._addresses:
+            try:
+                return self._connect_to(address)
+            except QuorateError as error:
+                self.close()
+                problems[address] = error
+        for telling in (PasswordRefused, Overloaded):
+            for problem in problems.values():
+                if isinstance(problem, telling):
+                    raise problem
+        if len(problems) == 1:
+            raise problems[self._address]
+        kind = CallerError if all(isinstance(problem, CallerError) for problem in problems.values()) else Unavailable
+        reasons = "; ".join(f"{address}: {problem}" for address, problem in problems.items())
+        raise kind(f"none of these nodes can be used: {reasons}")
+
+    def _connect_to(self, address: str) -> Connection:
+        self._address = address
+        timeout_s = CONNECT_TIMEOUT_S if self._patience_ms is None else min(CONNECT_TIMEOUT_S, self._patience_ms / 1000)
+        try:
+            connected = socket.create_connection(self._addresses[address], timeout_s)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # On macOS it fails after a reset.
+        except OSError as error:
+            from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - only this error pays for it
+
+            raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice(address)}") from None
+        connection = self._connection = Connection(encrypted(connected, self._addresses[address][0], address))
+        if self._password:
+            self._ask(connection, ("AUTH", *login_arguments(self._password)))
+        if len(self._addresses) > 1:
+            self._ask(connection, ("KV.CLUSTER",))  # It is a node, and has room for a connection.
+        return connection
+
+    def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
+        """The reply to a command that answers with a JSON document; errors as of `command`."""
+        return json.loads(self.command(*arguments, write=write))
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.socket.close()
+            self._connection = None
+
+    def __enter__(self) -> Link:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def reply_error(text: str) -> QuorateError:
+    """The error behind a RESP error reply, whose first word says its kind."""
+    if text.startswith("NOAUTH "):
+        return PasswordRefused("this cluster needs a password; give it with --password or QUORATE_PASSWORD")
+    if text.startswith("WRONGPASS "):
+        return PasswordRefused("the password is wrong, or there is no such user")
+    if text.startswith("NOTLS "):
+        return CallerError("this cluster needs TLS. Use --tls, or name the CA of its certificates with --ca")
+    failure = failure_of_error(text)
+    if failure.kind is FailureKind.OVERLOADED:
+        message = f"{failure.message}; ask again in {failure.retry_after_ms} ms"
+        return Overloaded(message, failure.retry_after_ms)
+    return _ERRORS[failure.kind](failure.message)

@@ -1,0 +1,62 @@
+"""Why no node answers on a client port: it waits to be a member, it listens elsewhere, or it does not run.
+
+A node that waits has no client port yet, but answers health checks. Without them, the advice would be to start a node
+where one is running.
+"""
+
+from __future__ import annotations
+
+import json
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import Final
+
+from quorate.cli.connections.tls import tls_context
+from quorate.core.wire.address import join_address
+from quorate.server.cluster.identity import http_default
+from quorate.server.settings.addresses import LOOPBACK, parse_address
+from quorate.server.settings.own_addresses import is_this_machine
+
+_TIMEOUT_S: Final = 0.5
+_BYTES_MAX: Final = 16 * 1024
+
+
+def advice(address: str) -> str:
+    """What to do if the client port `address` refuses connections."""
+    host = parse_address(address)[0]
+    port = parse_address(http_default(address))[1]
+    health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)
+    state = _readiness(health_address)
+    if state is None:
+        return (
+            "Start the node, or name the client address of a running one with --node. If this one is running, its log"
+            " says what it waits for"
+        )
+    if state:
+        return f"The node at {health_address} is running, but reports: {state}"
+    return f"The node at {health_address} is running, so its client port has another address. Name that with --node"
+
+
+def _readiness(address: str) -> str | None:
+    """Why the node whose HTTP port is `address` is not ready; empty if it is; None if no node answers there."""
+    host, port = parse_address(address)
+    tls = tls_context()
+    connection = (
+        HTTPConnection(host, port, timeout=_TIMEOUT_S)
+        if tls is None
+        else HTTPSConnection(host, port, timeout=_TIMEOUT_S, context=tls)
+    )
+    try:
+        connection.request("GET", "/readyz")
+        response = connection.getresponse()
+        document = json.loads(response.read(_BYTES_MAX))
+    except (OSError, HTTPException, ValueError):
+        return None
+    finally:
+        connection.close()
+    if not isinstance(document, dict):
+        return None
+    if document == {"status": "ok"}:
+        return ""
+    detail = document.get("detail")
+    is_ours = str(document.get("type")).startswith("urn:quorate:")
+    return detail if is_ours and isinstance(detail, str) and detail.isprintable() else None

@@ -1,0 +1,83 @@
+"""--tls, --ca and --certificate: how commands connect to a cluster with TLS.
+
+All connections of a command are made alike, also those to members that it learns of later, and on other threads. So the
+options are kept here for the whole process, and no command passes them on.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from quorate.core.errors import CallerError, Unavailable
+
+if TYPE_CHECKING:
+    from ssl import SSLContext  # Loading it takes as long as a get.
+
+F = TypeVar("F", bound=Callable[..., Any])
+_options: dict[str, Any] = {}
+
+
+def tls_options(function: F) -> F:
+    """The options, which the command itself does not see."""
+    file = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+    def keep(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
+        _options[str(parameter.name)] = value
+
+    function = click.option(
+        "--certificate", type=file, metavar="FILE", envvar="QUORATE_CERTIFICATE", expose_value=False, callback=keep,
+        help="Client certificate with its key, if the cluster asks for one.  [env: QUORATE_CERTIFICATE]",
+    )(function)  # fmt: skip
+    function = click.option(
+        "--ca", type=file, metavar="FILE", envvar="QUORATE_CA", expose_value=False, callback=keep,
+        help="Use TLS, and accept certificates from this CA only.  [env: QUORATE_CA]",
+    )(function)  # fmt: skip
+    return click.option(
+        "--tls", is_flag=True, envvar="QUORATE_TLS", expose_value=False, callback=keep,
+        help="Use TLS, and accept certificates from the CAs of this machine.  [env: QUORATE_TLS]",
+    )(function)  # fmt: skip
+
+
+def tls_context() -> SSLContext | None:
+    """As the options say; None: without TLS. Raises `CallerError` if a file cannot be used."""
+    authority, certificate = _options.get("ca"), _options.get("certificate")
+    return _context(authority, certificate) if _options.get("tls") or authority or certificate else None
+
+
+@cache
+def _context(authority: Path | None, certificate: Path | None) -> SSLContext:
+    import ssl  # noqa: PLC0415 - see above
+
+    try:
+        context = ssl.create_default_context(cafile=authority)
+    except (ssl.SSLError, OSError) as error:
+        raise CallerError(f"--ca {authority} holds no CA certificate in PEM format: {error}") from None
+    if certificate is not None:
+        try:
+            context.load_cert_chain(certificate)
+        except (ssl.SSLError, OSError) as error:
+            raise CallerError(f"--certificate {certificate} must hold a certificate and its key: {error}") from None
+    return context
+
+
+def encrypted(connected: socket.socket, host: str, address: str) -> socket.socket:
+    """The same connection, with TLS if the options say so. Raises `CallerError` or `Unavailable` if that fails."""
+    context = tls_context()
+    if context is None:
+        return connected
+    from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
+
+    try:
+        return context.wrap_socket(connected, server_hostname=host)
+    except OSError as error:
+        connected.close()
+        fault = handshake_fault(error)
+        if fault:
+            raise CallerError(f"{address}: {fault}") from None
+        raise Unavailable(f"{address} did not complete the TLS handshake: {error}") from None

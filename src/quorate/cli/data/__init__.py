@@ -1,0 +1,1 @@
+"""Commands for single keys and for buckets."""

@@ -1,0 +1,173 @@
+"""bucket list, show, set: what a bucket declares about its keys.
+
+A new n, r or w takes effect when data has moved for it. The nodes do that without this command, which only waits for
+the end, as the commands on members do (`membership`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Link
+from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.membership.descriptions import plan_text, quorum_text
+from quorate.cli.membership.transfers import watch_plan
+from quorate.cli.output.tables import show_document
+from quorate.core.buckets import ALL_REGIONS, EACH
+from quorate.core.errors import CallerError
+from quorate.core.ring.succession import UNDER_WAY
+
+PLANS_MAX = 20
+"""How many changes by others a command waits for."""
+STAGED = ("n", "r", "w", "regions")
+NOTES = {
+    "lww": "Of keys that hold several siblings, only the one written last is kept.",
+    "siblings": "Concurrent values are kept from now on. What lww dropped before stays dropped.",
+    "none": "Conditions, locks and scripts work now. Of keys that hold several siblings, only the latest is kept.",
+}
+
+defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
+
+
+@click.group("bucket", epilog="\b\nExample:\n  quorate bucket set carts n=3 r=2 w=2 conflicts=siblings")
+def bucket_command() -> None:
+    """Show and set the properties of buckets.
+
+    You do not have to create a bucket. Properties that you have not set follow the cluster's defaults: n=1 r=1 w=1 on
+    one host, n=2 r=2 w=2 on two, and n=3 r=2 w=2 on three or more.
+    """
+
+
+@bucket_command.command("list", epilog="\b\nExample:\n  quorate bucket list --json")
+@node_options
+def list_command(node: str, password: str | None, as_json: bool) -> None:
+    """List the buckets whose properties were set."""
+    with Link(node, password) as link:
+        document = link.document("KV.BUCKETS")
+    show_document(document, as_json, _print_all)
+
+
+@bucket_command.command("show", epilog="\b\nExamples:\n  quorate bucket show carts\n  quorate bucket show --defaults")
+@click.argument("bucket", required=False)
+@defaults_option
+@node_options
+def show_command(bucket: str | None, defaults: bool, node: str, password: str | None, as_json: bool) -> None:
+    """Show the properties of BUCKET."""
+    with Link(node, password) as link:
+        show_document(link.document(*_about(bucket, defaults)), as_json, _print)
+
+
+@bucket_command.command(
+    "set",
+    short_help="Change properties of BUCKET.",
+    epilog="\b\nExamples:\n  quorate bucket set sessions conflicts=lww ttl=3600\n"
+    "  quorate bucket set locks conflicts=none\n"
+    "  quorate bucket set --defaults n=3 r=2 w=2",
+)
+@click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")
+@defaults_option
+@click.option("--no-wait", is_flag=True, help="Do not wait until data has moved for a new n, r or w.")
+@node_options
+def set_command(
+    arguments: tuple[str, ...], defaults: bool, no_wait: bool, node: str, password: str | None, as_json: bool
+) -> int:
+    """Change properties of BUCKET, or with --defaults of all buckets that do not set them.
+
+    \b
+    n=3                 replicas of each key
+    r=2  w=2            replicas that must answer a read, or acknowledge a write
+                        (if you set only n: a majority of n)
+    conflicts=siblings  keep all concurrent values; lww: keep only the latest;
+                        none: a majority of the replicas decides each write, for
+                        conditions, locks and scripts (r, w and strict cannot be set)
+    ttl=0               seconds until a value expires; 0: never
+    durability=os       a write survives a killed process; fsync: a power cut too
+    strict=false        a fallback replaces an unreachable replica; true: no fallbacks
+    regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
+    NAME=default        follow the defaults again; with --defaults: the number of hosts
+
+    A new n, r or w takes effect once the replicas have the data, so no read misses an acknowledged write. The command
+    waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
+    """
+    bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
+    for text in properties:
+        if "=" not in text:
+            raise click.UsageError(f"a property is written NAME=VALUE, such as r=2; got '{text}'")
+    if not properties:
+        raise click.UsageError("name a bucket and what to change, such as: carts r=2")
+    with ClusterLink(node, password) as link:
+        asked = _about(bucket, defaults)
+        document = changed(link, [*asked, *properties], patient=not no_wait)
+        wanted = document.get("becomes")
+        if wanted is not None and not no_wait:
+            watch_plan(link, link.question("KV.TRANSFERS"))
+            document = link.question(*asked)
+    show_document(document, as_json, _print)
+    if (
+        wanted is not None
+        and not no_wait
+        and any(document.get(name, ALL_REGIONS) != wanted[name] for name in STAGED if name in wanted)
+    ):
+        click.echo("the change was taken back, by this or another operator", err=True)
+        return ERROR
+    for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
+        click.echo(note, err=True)
+    return OK
+
+
+def _about(bucket: str | None, defaults: bool) -> list[bytes | str]:
+    """The command that shows what is asked about."""
+    if defaults == (bucket is not None):
+        raise click.UsageError("name a bucket, or give --defaults")
+    return ["KV.DEFAULTS"] if bucket is None else ["KV.BUCKET", bucket_bytes(bucket)]
+
+
+def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dict[str, Any]:
+    """What `command` answers; it waits its turn if another change is under way."""
+    for _ in range(PLANS_MAX):
+        try:
+            document: dict[str, Any] = link.ask(*command, write=True)
+            return document
+        except CallerError as error:
+            if UNDER_WAY not in str(error) or not patient:
+                raise
+            others = link.question("KV.TRANSFERS")
+            if others["plan"] is None:
+                raise
+            click.echo(f"{plan_text(others)}; waiting for its end", err=True)
+            watch_plan(link, others)
+    raise CallerError(f"{PLANS_MAX} other changes came first; try again")
+
+
+def _print_all(document: dict[str, Any]) -> None:
+    if not document:
+        click.echo("no bucket's properties were set; all have the cluster's defaults")
+    for name in sorted(document):
+        click.echo(f"{name}  {' '.join(property_texts(document[name]))}")
+
+
+def _print(document: dict[str, Any]) -> None:
+    click.echo("\n".join(property_texts(document)))
+    if "becomes" in document:
+        becomes = quorum_text(document["becomes"])
+        if "conflicts" in document["becomes"]:
+            becomes += f" conflicts={document['becomes']['conflicts']}"
+        click.echo(f"becomes {becomes} when data has moved; `quorate transfers` shows its progress", err=True)
+
+
+def property_texts(document: Mapping[str, Any]) -> list[str]:
+    """The properties in a document as `bucket set` takes them: ["n=3", "w=each"]."""
+    found = {name: value for name, value in document.items() if name not in ("bucket", "becomes", "every_region")}
+    if document.get("every_region"):
+        found["w"] = EACH
+    return [f"{name}={shown_value(value)}" for name, value in found.items() if value is not None]
+
+
+def shown_value(value: Any) -> str:
+    """A property's value as `bucket set` takes it."""
+    return str(value).lower() if isinstance(value, bool) else str(value)

@@ -1,0 +1,1 @@
+"""Commands that copy whole buckets from and to files."""

@@ -1,0 +1,253 @@
+"""import and export: whole buckets, in and out."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from itertools import islice
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import click
+
+from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
+from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export.export_format import marked
+from quorate.cli.import_export.exporter import Exporter
+from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
+from quorate.cli.import_export.rows import ExportRows, open_rows
+from quorate.cli.output.tables import progress_bar
+from quorate.core.errors import CallerError, Unavailable
+from quorate.server.directory.json_files import reason
+
+REJECTS_SHOWN_MAX = 10
+
+concurrency_option = click.option(
+    "--batch", "concurrency", type=click.IntRange(1, CONCURRENCY_MAX), default=CONCURRENCY_DEFAULT, show_default=True,
+    help="Requests in flight.",
+)  # fmt: skip
+patience_option = click.option(
+    "--patience", "patience_s", type=click.FloatRange(min=0), default=PATIENCE_S_DEFAULT, show_default=True,
+    help="Stop after this many seconds without a success.",
+)  # fmt: skip
+
+
+@click.command(
+    "import",
+    epilog="\b\nExamples:\n  quorate import carts carts.jsonl\n"
+    "  quorate import packages packages.jsonl --key Package\n"
+    "  quorate import people people.csv --key email --batch 128",
+)
+@click.argument("bucket")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
+@click.option(
+    "--bucket-ttl/--no-bucket-ttl", default=None,
+    help="Give exported values without a lifetime the bucket's ttl.  [default: only if the export has no lifetimes, "
+    "like those of the first release]",
+)  # fmt: skip
+@concurrency_option
+@patience_option
+@click.option("--restart", is_flag=True, help="Start from the beginning, even if an earlier import was interrupted.")
+@click.option(
+    "--journal", "journal_path", type=click.Path(path_type=Path),
+    help="File for the progress of the import.  [default: FILE.quorate-import]",
+)  # fmt: skip
+@click.option(
+    "--rejects", "rejects_path", type=click.Path(path_type=Path),
+    help="File for rows that cannot be stored.  [default: FILE.rejects.jsonl]",
+)  # fmt: skip
+@node_options
+def import_command(
+    bucket: str,
+    file: Path,
+    key_field: str | None,
+    bucket_ttl: bool | None,
+    concurrency: int,
+    patience_s: float,
+    restart: bool,
+    journal_path: Path | None,
+    rejects_path: Path | None,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> int:
+    """Load FILE into BUCKET.
+
+    FILE was written by `quorate export`: all keys get back their values, siblings, content types and lifetimes. With
+    --key, it contains JSON Lines or (by its name) CSV of another program, and each row becomes a JSON value.
+
+    A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
+    interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
+    """
+    name = bucket_bytes(bucket)
+    journal_path = journal_path or file.with_name(file.name + ".quorate-import")
+    rejects_path = rejects_path or file.with_name(file.name + ".rejects.jsonl")
+    patience, began, length = Patience(patience_s), time.monotonic(), file.stat().st_size
+
+    async def run(source: BinaryIO) -> Progress:
+        rows = open_rows(file, source, key_field)
+        if isinstance(rows, ExportRows):
+            rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
+        wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
+        async with ClusterAccess(node, password, patience.attempt_ms) as access:
+            wanted.cluster_id = access.cluster_id
+            journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint_of_format_1(source))
+            if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:
+                await _announce_ttl(access, name, file)
+            if journal.progress is not wanted:
+                click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
+            with _bar(length) as on_progress, _reporting(journal.progress):
+                sink = BucketSink(access, name)
+                await Importer(rows, sink, journal, patience, concurrency, on_progress).run()
+        return journal.progress
+
+    with _opened(file) as source:
+        progress = asyncio.run(run(source))
+    journal_path.unlink(missing_ok=True)
+    _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
+    return ERROR if progress.rejected else OK
+
+
+async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
+    with contextlib.suppress(CallerError, Unavailable):  # The import itself reports these.
+        if ttl := (await access.bucket(bucket).properties())["ttl"]:
+            click.echo(
+                f"{file} has no lifetimes, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
+                "with --no-bucket-ttl",
+                err=True,
+            )
+
+
+@contextlib.contextmanager
+def _reporting(progress: Progress) -> Iterator[None]:
+    """If the import is interrupted, say how far it is."""
+    try:
+        yield
+    except (Unavailable, CallerError) as error:
+        raise type(error)(f"{error}\n{_position(progress)}") from None
+    except asyncio.CancelledError:
+        click.echo(_position(progress), err=True)
+        raise
+
+
+def _position(progress: Progress) -> str:
+    return f"{progress.imported} rows are stored, up to line {progress.line}. Run the same command again to resume"
+
+
+@click.command(
+    "export", epilog="\b\nExamples:\n  quorate export carts carts.jsonl\n  quorate export carts | gzip > carts.jsonl.gz"
+)
+@click.argument("bucket")
+@click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
+@concurrency_option
+@patience_option
+@node_options
+def export_command(
+    bucket: str, file: Path | None, concurrency: int, patience_s: float, node: str, password: str | None, as_json: bool
+) -> None:
+    """Write every key of BUCKET, with its value or siblings, to FILE or stdout as JSON Lines.
+
+    FILE appears when it is complete.
+    """
+    name = bucket_bytes(bucket)
+    with _written(file) as out:
+        count = asyncio.run(_export(name, out, node, password, concurrency, Patience(patience_s)))
+    if as_json:
+        click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
+    else:
+        click.echo(f"exported {count} keys", err=True)
+
+
+async def _export(
+    name: bytes, out: BinaryIO, node: str, password: str | None, concurrency: int, patience: Patience
+) -> int:
+    count = 0
+    terminal = sys.stderr.isatty() and not sys.stdout.isatty()
+
+    def on_page(done: int) -> None:
+        if terminal:
+            click.echo(f"\r{done} keys", nl=False, err=True)
+
+    async with ClusterAccess(node, password, patience.attempt_ms) as access:
+        async for line in Exporter(access.bucket(name), patience, concurrency, on_page).lines():
+            out.write(marked(line))
+            count += 1
+    if terminal:
+        click.echo("\r", nl=False, err=True)
+    return count
+
+
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[BinaryIO]:
+    try:
+        file = path.open("rb")
+    except OSError as error:
+        raise CallerError(f"cannot read {path}: {reason(error)}") from None
+    with file:
+        yield file
+
+
+@contextlib.contextmanager
+def _written(path: Path | None) -> Iterator[BinaryIO]:
+    """stdout, or a file that takes its name once it is whole. Only its owner can read it."""
+    if path is None:
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    partial = path.with_name(path.name + ".partial")
+    try:
+        partial.unlink(missing_ok=True)
+        partial.touch(mode=0o600, exist_ok=False)
+        with partial.open("wb") as file:
+            yield file
+        partial.replace(path)
+    except OSError as error:
+        raise CallerError(f"cannot write {path}: {reason(error)}") from None
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def _bar(total_bytes: int) -> Iterator[Callable[[Progress], None]]:
+    began: list[Any] = []
+    with progress_bar(total_bytes, time_left=True) as show_bar:
+
+        def show(progress: Progress) -> None:
+            began[:] = began or [time.monotonic(), progress.imported]
+            rate = (progress.imported - began[1]) / max(time.monotonic() - began[0], 0.001)
+            text = f"{progress.imported} rows, {rate:.0f}/s"
+            text += f", {progress.rejected} rejected" if progress.rejected else ""
+            show_bar(progress.offset, text)
+
+        yield show
+
+
+def _summarise(progress: Progress, seconds: float, retries: int, rejects_path: Path, as_json: bool) -> None:
+    if as_json:
+        document = {
+            "imported": progress.imported,
+            "rejected": progress.rejected,
+            "rejects_file": str(rejects_path) if progress.rejected else None,
+            "lines": progress.line,
+            "retries": retries,
+            "seconds": round(seconds, 3),
+        }
+        click.echo(json.dumps(document))
+        return
+    click.echo(f"imported {progress.imported} rows from {progress.line} lines in {seconds:.1f} s ({retries} retries)")
+    if progress.rejected:
+        click.echo(f"{progress.rejected} rows cannot be stored. {rejects_path} lists them:", err=True)
+        with rejects_path.open("rb") as file:
+            for line in islice(file, REJECTS_SHOWN_MAX):
+                row = json.loads(line)
+                click.echo(f"  line {row['line']}: {row['reason']}", err=True)
+        if progress.rejected > REJECTS_SHOWN_MAX:
+            click.echo(f"  … and {progress.rejected - REJECTS_SHOWN_MAX} more", err=True)

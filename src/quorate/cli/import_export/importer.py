@@ -1,0 +1,152 @@
+"""The import of a file, in batches: all rows of a batch are stored, and then its end is a position to resume from.
+
+A row replaces what its key holds. Of several rows with one key, the last one counts: a batch sends only
+that one, and the others only if the cluster refuses it. Siblings are put one after the other, each beside the others
+and with a later time, whichever node coordinates it and whatever its clock says. Each put has an operation id that is
+made of the import's name and its place in the file, so a row that is sent again (after an unknown outcome, or by a
+resumed import) is the same write, and does not replace what clients have written since.
+
+Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
+which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Protocol
+
+from quorate.cli.common.retry import Patience
+from quorate.cli.import_export.export_format import Value
+from quorate.cli.import_export.journal import Journal, Progress
+from quorate.cli.import_export.rows import Rejected, Row, Rows
+from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.errors import CallerError, Forbidden
+from quorate.core.limits import MIB
+from quorate.core.record import Context
+
+CONCURRENCY_DEFAULT = 64
+CONCURRENCY_MAX = 1024
+BATCH_ROWS_PER_REQUEST = 32
+"""Rows of a batch for each request in flight. After Ctrl-C, a resumed import repeats at most one batch; after a kill,
+also the batches since the journal was last saved."""
+BATCH_BYTES_MAX = 32 * MIB
+SAVE_INTERVAL_S = 0.5
+
+
+class Sink(Protocol):
+    """Where rows go."""
+
+    async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+        """Replace what `context` covers, or with None all that `key` holds; gives the new context. Repeating it with
+        the same `operation` is the same write. Raises `QuorateError`."""
+        ...
+
+
+class Importer:
+    """Stores `rows` in `sink`, and records the progress in `journal`."""
+
+    def __init__(
+        self,
+        rows: Rows,
+        sink: Sink,
+        journal: Journal,
+        patience: Patience,
+        concurrency: int = CONCURRENCY_DEFAULT,
+        on_progress: Callable[[Progress], None] = lambda progress: None,
+    ) -> None:
+        self._rows = rows
+        self._sink = sink
+        self._journal = journal
+        self._patience = patience
+        self._concurrency = concurrency
+        self._on_progress = on_progress
+
+    async def run(self) -> None:
+        """Import until the end of the file. However it ends, the journal has the position.
+
+        Raises `Unavailable` if the cluster stays unavailable, `CallerError` if a report cannot be written.
+        """
+        progress, rows = self._journal.progress, iter(self._rows)
+        self._rows.seek(progress.offset, progress.line)
+        self._journal.save()
+        saved_at = time.monotonic()
+        try:
+            while batch := self._next_batch(rows):
+                rejected = await self._store(batch)
+                if rejected:
+                    self._journal.reject(rejected)
+                progress.imported += len(batch) - len(rejected)
+                progress.offset, progress.line = self._rows.offset, self._rows.line
+                self._on_progress(progress)
+                if time.monotonic() - saved_at > SAVE_INTERVAL_S:
+                    self._journal.save()
+                    saved_at = time.monotonic()
+        finally:
+            self._journal.save()
+
+    def _next_batch(self, rows: Iterator[Row | Rejected]) -> list[Row | Rejected]:
+        batch: list[Row | Rejected] = []
+        begin = self._rows.offset
+        for row in islice(rows, self._concurrency * BATCH_ROWS_PER_REQUEST):
+            batch.append(row)
+            if self._rows.offset - begin > BATCH_BYTES_MAX:
+                break
+        return batch
+
+    async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
+        """Store the rows of a batch; gives those that cannot be stored, in the order of the file."""
+        rejected: list[Rejected] = []
+        by_key: dict[bytes, list[Row]] = {}
+        for row in batch:
+            if isinstance(row, Rejected):
+                rejected.append(row)
+            else:
+                by_key.setdefault(row.key, []).append(row)
+        keys = iter(by_key.values())
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(min(self._concurrency, len(by_key))):
+                    group.create_task(self._store_last(keys, rejected))
+        except ExceptionGroup as problems:
+            raise problems.exceptions[0] from None
+        return sorted(rejected, key=lambda row: row.line)
+
+    async def _store_last(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
+        """Of each key's rows, store the last that the cluster accepts."""
+        for rows in keys:
+            for row in reversed(rows):
+                try:
+                    await self._put(row)
+                    break
+                except Forbidden:
+                    raise  # It holds for all rows.
+                except CallerError as error:
+                    excerpt = row.values[0].data[:200].decode("utf-8", "replace")
+                    rejected.append(Rejected(row.line, str(error), excerpt))
+
+    async def _put(self, row: Row) -> None:
+        now_ms = time.time() * 1000
+        context = "" if len(row.values) > 1 else None
+        for index, value in enumerate(row.values):
+            if not value.expires_ms or value.expires_ms > now_ms:
+                operation = operation_id(self._journal.progress.run, row.line, index)
+                after = await self._patience.call(partial(self._sink.put, row.key, value, operation, context))
+                if context is not None:
+                    context = later_than(after)
+
+
+def later_than(context: str) -> str:
+    """A context that covers no value. A put with it gets a later time than all that `context` covers."""
+    seen = decode_context(context)
+    return encode_context(Context({}, seen.time, seen.key_hash))
+
+
+def operation_id(run: str, line: int, index: int = 0) -> int:
+    """The operation id of a value: the same whenever this import sends it. 19 digits, as clients' own ids have."""
+    digest = hashlib.blake2b(f"{run}:{line}:{index}".encode(), digest_size=8).digest()
+    return 10**18 + int.from_bytes(digest, "big") % (8 * 10**18)

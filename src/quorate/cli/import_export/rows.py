@@ -1,0 +1,258 @@
+"""Rows of an import file: an export, JSON Lines, or CSV.
+
+Nothing in a file ends an import. A row that cannot be used becomes a `Rejected` row, and reading continues after it.
+Between two rows, `offset` and `line` are a position from which another reader can continue.
+
+- Export: see `export_format`.
+- JSON Lines: a row is an object on a line. Its bytes are stored as they are, so no number loses a digit.
+- CSV: the first record names the columns, and a row becomes a JSON object of texts. A quoted field may span lines. If a
+  quote is never closed, its row is rejected, and reading continues on the next line: a stray quote costs one row.
+
+Rejected: `csv.DictReader` on a text file. It hides offsets, and fills or drops columns silently.
+"""
+
+from __future__ import annotations
+
+import csv
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import msgspec
+
+from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import check_key
+from quorate.core.limits import RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
+
+ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
+"""Of one row in a file of another program. Memory is never taken for more."""
+EXPORT_ROW_BYTES_MAX = 7 * RECORD_BYTES_MAX
+"""JSON writes a control character in six bytes."""
+EXCERPT_CHARACTERS = 200
+_BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+
+csv.field_size_limit(ROW_BYTES_MAX)
+
+
+class Row(msgspec.Struct, frozen=True, gc=False):
+    """A key, and the value or the siblings to store."""
+
+    line: int
+    """Number of its first line, from 1."""
+    key: bytes
+    values: list[Value]
+
+
+class Rejected(msgspec.Struct, frozen=True, gc=False):
+    """A row that cannot be stored, and why."""
+
+    line: int
+    reason: str
+    excerpt: str
+
+
+def open_rows(path: Path, file: BinaryIO, key_field: str | None) -> Rows:
+    """A reader for `file` at `path`: an export, or CSV (by its name) or JSON Lines whose keys are in `key_field`.
+
+    Raises `CallerError` if it is neither, `NewerFormat` if a newer version has exported it.
+    """
+    if key_field in (None, "key"):  # An export has its keys there, so `--key key` is right for it, too.
+        rows = ExportRows(file)
+        refuse_newer_export(path, rows.first_line())
+        if not isinstance(next(iter(rows), None), Rejected):
+            rows.seek(0, 0)
+            return rows
+    if key_field is None:
+        raise CallerError(
+            f"{path} was not written by `quorate export`. To import rows of another program, name the field that "
+            "contains their keys: --key FIELD"
+        )
+    return (CsvRows if path.suffix.lower() == ".csv" else JsonRows)(file, key_field)
+
+
+class Rows(ABC):
+    """The rows of a file."""
+
+    bytes_max = ROW_BYTES_MAX
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.seek(0, 0)
+
+    @property
+    def offset(self) -> int:
+        """Of the byte after the last row."""
+        return self._file.tell()
+
+    def seek(self, offset: int, line: int) -> None:
+        """Continue at `offset`, before which there are `line` lines."""
+        self.line = line
+        self._file.seek(offset)
+        if offset == 0 and self._file.read(len(_BYTE_ORDER_MARK)) != _BYTE_ORDER_MARK:
+            self._file.seek(0)
+
+    @abstractmethod
+    def __iter__(self) -> Iterator[Row | Rejected]: ...
+
+    def _next_line(self) -> bytes:
+        """The next line with its end; empty at the end of the file. A longer one than allowed is cut off."""
+        body = rest = self._file.readline(self.bytes_max)
+        while len(rest) == self.bytes_max and not rest.endswith(b"\n"):
+            rest = self._file.readline(self.bytes_max)
+        self.line += bool(body)
+        return body
+
+    def _check_length(self, length: int, question: str = "") -> None:
+        if length >= self.bytes_max:
+            raise CallerError(f"the row has {self.bytes_max} bytes or more{question}")
+
+
+class _LineRows(Rows):
+    """One row on each line that is not blank."""
+
+    def __iter__(self) -> Iterator[Row | Rejected]:
+        while body := self._next_line():
+            if text := body.strip():
+                try:
+                    self._check_length(len(body))
+                    yield Row(self.line, *self._parse(text))
+                except CallerError as error:
+                    yield Rejected(self.line, str(error), excerpt(text))
+
+    @abstractmethod
+    def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
+        """The key and the values on a line. Raises `CallerError`."""
+
+
+class ExportRows(_LineRows):
+    """What `quorate export` wrote."""
+
+    bytes_max = EXPORT_ROW_BYTES_MAX
+    bucket_ttl = False
+    """True if values without an expiry get the bucket's `ttl`, false if they never expire."""
+
+    def first_line(self) -> bytes:
+        line = self._next_line()
+        self.seek(0, 0)
+        return line
+
+    def has_lifetimes(self) -> bool:
+        """False if the export may be of format 1, which had none. Reads until a line tells, then rewinds."""
+        found = any(map(shows_lifetimes, iter(self._next_line, b"")))
+        self.seek(0, 0)
+        return found
+
+    def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
+        key, values = read_line(text)
+        if self.bucket_ttl:
+            values = [value if value.expires_ms else Value(value.data, value.content_type) for value in values]
+        return key, values
+
+
+class JsonRows(_LineRows):
+    """JSON Lines."""
+
+    def __init__(self, file: BinaryIO, key_field: str) -> None:
+        super().__init__(file)
+        self._key_field = key_field
+        # Values are checked for their form only, so no number is too large and nothing is built of them.
+        self._decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+    def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
+        try:
+            text.decode("utf-8")
+            named = self._decode(text).get(self._key_field)
+            document = {} if named is None else {self._key_field: msgspec.json.decode(named)}
+        except UnicodeDecodeError:
+            raise CallerError("not UTF-8 text") from None
+        except msgspec.ValidationError as error:
+            raise CallerError(f"not a JSON object: {error}") from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise CallerError(f"not valid JSON: {error}") from None
+        return key_of(document, self._key_field), [Value(text, JSON_TYPE)]
+
+
+class CsvRows(Rows):
+    """Comma-separated values after RFC 4180, UTF-8, with a header."""
+
+    def __init__(self, file: BinaryIO, key_field: str) -> None:
+        super().__init__(file)
+        self._key_field = key_field
+        self._after_first_line = (0, 0)
+        self._first_line = b""
+        _, header = next(self._records(), (0, []))
+        if isinstance(header, Rejected) or not header:
+            raise CallerError("the file has no header line that names the columns")
+        self._columns = header
+        repeated = {name for name in header if header.count(name) > 1}
+        if repeated:
+            raise CallerError(f"the header names a column twice: {', '.join(sorted(repeated))}")
+        if key_field not in header:
+            raise CallerError(f"no column is named '{key_field}'; there are: {', '.join(header)}")
+
+    def __iter__(self) -> Iterator[Row | Rejected]:
+        for line, fields in self._records():
+            if isinstance(fields, Rejected):
+                yield fields
+                continue
+            try:
+                if len(fields) != len(self._columns):
+                    raise CallerError(f"{len(fields)} fields, but the header names {len(self._columns)} columns")
+                document = dict(zip(self._columns, fields, strict=True))
+                key = key_of(document, self._key_field)
+                yield Row(line, key, [Value(msgspec.json.encode(document), JSON_TYPE)])
+            except CallerError as error:
+                yield Rejected(line, str(error), excerpt(",".join(fields).encode()))
+
+    def _records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
+        """(number of its first line, fields) of each record."""
+        while True:
+            line = self.line + 1
+            try:
+                fields = next(csv.reader(self._lines_of_record(), strict=True), None)
+            except (csv.Error, CallerError) as error:
+                self.seek(*self._after_first_line)
+                yield line, Rejected(line, str(error), excerpt(self._first_line))
+                continue
+            if fields is None:
+                return
+            if fields:
+                yield line, fields
+
+    def _lines_of_record(self) -> Iterator[str]:
+        """The lines from here on; the reader takes no more than the record needs."""
+        length = 0
+        while body := self._next_line():
+            if not length:
+                self._first_line, self._after_first_line = body, (self.offset, self.line)
+            length += len(body)
+            self._check_length(length, "; is a quote not closed?")
+            try:
+                yield body.decode("utf-8")
+            except UnicodeDecodeError:
+                raise CallerError("not UTF-8 text") from None
+
+
+def key_of(document: dict[str, Any], key_field: str) -> bytes:
+    """The key that a row names; raises `CallerError`."""
+    if key_field not in document:
+        raise CallerError(f"no field '{key_field}'")
+    named = document[key_field]
+    if isinstance(named, bool) or not isinstance(named, str | int):
+        raise CallerError(f"field '{key_field}' must be text or an integer to be a key")
+    if named == "":
+        raise CallerError(f"field '{key_field}' is empty")
+    try:
+        key = str(named).encode()
+    except UnicodeEncodeError:
+        raise CallerError(f"field '{key_field}' is not valid Unicode") from None
+    check_key(key)
+    return key
+
+
+def excerpt(body: bytes) -> str:
+    """The beginning of a row, for the report."""
+    text = body[: 4 * EXCERPT_CHARACTERS].decode("utf-8", "backslashreplace").strip()
+    return text if len(text) <= EXCERPT_CHARACTERS else text[:EXCERPT_CHARACTERS] + "…"

@@ -1,0 +1,47 @@
+"""hints: what each node keeps for others that could not be reached (DeCandia et al., SOSP 2007, §4.6).
+
+A view of the reports that `status` shows: the figures come from the holders themselves, so a node that does not answer
+is named as such, and what it keeps is not counted as nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import node_options
+from quorate.cli.connections.link import Link
+from quorate.cli.output.tables import show_document, show_table, size_text, table_of
+from quorate.core.documents import hints_document
+
+
+@click.command("hints", epilog="\b\nExamples:\n  quorate hints\n  quorate hints --json | jq .hints")
+@node_options
+def hints_command(node: str, password: str | None, as_json: bool) -> None:
+    """Show hints: writes that nodes store for others that are unreachable.
+
+    Hints are delivered automatically when the node is back. In --json, `hints` and `bytes` are totals, `nodes` has the
+    hints on each node (null if it did not answer), and `homes` has the hints for each replica.
+    """
+    with Link(node, password) as link:
+        document = hints_document(link.document("KV.STATUS"))
+    show_document(document, as_json, _print)
+
+
+def _print(document: dict[str, Any]) -> None:
+    table = table_of("node", "for replica", "hints", "size", "of its limit")
+    for name, kept in document["nodes"].items():
+        if kept is None:
+            table.add_row(name, "no answer", *("?",) * 3)
+            continue
+        share = f"{kept['bytes'] / kept['bytes_max']:.1%} of {size_text(kept['bytes_max'])}"
+        if not kept["homes"]:
+            table.add_row(name, "none", "0", size_text(0), share)
+        for index, (home, count) in enumerate(kept["homes"].items()):
+            holder = name if index == 0 else ""
+            table.add_row(holder, home, str(count["hints"]), size_text(count["bytes"]), "" if index else share)
+    show_table(table)
+    if document["hints"]:
+        each = ", ".join(f"{home} {count['hints']}" for home, count in document["homes"].items())
+        click.echo(f"{document['hints']} hints wait for their replicas: {each}")

@@ -1,0 +1,98 @@
+"""What is wrong with a cluster, in words: a line for each problem in the documents that `quorate status` asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from quorate.cli.output.regions import regions_behind
+
+NAMES_SHOWN_MAX = 6
+Document = dict[str, Any]
+
+
+def problems_of(document: Document) -> list[str]:
+    """A line for each problem. Nodes that have the same one share a line."""
+    seen_by = document["seen_by"]
+    reports = {member["name"]: member["report"] for member in document["members"]}
+    opinions = reports[seen_by].get("peers", {})
+    newest = max(report.get("ring_version", 0) for report in reports.values())
+    states: dict[tuple[str, str], list[str]] = {}
+    seen: dict[tuple[str, str], list[str]] = {}
+    others = []
+    for name, report in reports.items():
+        opinion = opinions.get(name)
+        if report.get("reason"):
+            states.setdefault((report["state"], report["reason"]), []).append(name)
+        if opinion is not None and opinion["state"] != "up":
+            seen.setdefault((opinion["state"], opinion["reason"]), []).append(name)
+        if report.get("partitions_being_filled"):
+            others.append(_filling_text(name, report))
+        if report.get("ring_version", newest) < newest:
+            others.append(f"{name} uses ring version {report['ring_version']}; the newest is {newest}")
+        if apart := _not_connected(name, reports):
+            others.append(f"{name} is not connected to {names_text(apart)}")
+    lines = state_lines(states)
+    if document.get("secret_rotating"):
+        lines.append("The old cluster secret is still valid. To finish its change, run `quorate secret rotate`.")
+    supported = min(report.get("feature_level_max", 0) for report in reports.values())
+    if supported > document.get("feature_level", supported):
+        lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
+    lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
+    return lines + others + regions_behind(document) + _awaited(document)
+
+
+def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
+    """A line for each (state, reason) and the nodes that have it."""
+    return [
+        f"{names_text(names)} {'is' if len(names) == 1 else 'are'} {state}: {reason}"
+        for (state, reason), names in states.items()
+    ]
+
+
+def names_text(names: Sequence[str]) -> str:
+    """ "n1, n2, n3": all of a few names, and the first of many."""
+    if len(names) <= NAMES_SHOWN_MAX:
+        return ", ".join(names)
+    return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"
+
+
+def warning_text(warning: Document) -> str:
+    """What a bucket risks, and the command that helps."""
+    bucket = "buckets with the defaults" if warning["bucket"] is None else warning["bucket"]
+    what = (
+        "reads and writes are refused in" if is_refused(warning) else "losing one host can lose acknowledged writes of"
+    )
+    return f"{what} {bucket}: {warning['text']}. {warning['remedy']}"
+
+
+def is_refused(warning: Document) -> bool:
+    """Does the bucket serve nothing until an operator acts?"""
+    return bool(warning.get("refused"))
+
+
+def _awaited(document: Document) -> list[str]:
+    """Why deleted and expired data still takes space, and the way out if nodes will not come back."""
+    reports = [member["report"] for member in document["members"]]
+    awaited = sorted({name for report in reports for name in report.get("sweep", {}).get("waits_for", [])})
+    lines = [f"Deleted and expired data keeps its space until {names_text(awaited)} can be reached."] if awaited else []
+    if lost := document.get("awaited"):
+        lines.append(f"If {names_text(lost['members'])} will not come back, {lost['remedy']}")
+    return lines
+
+
+def _filling_text(name: str, report: Document) -> str:
+    """How far a node is whose copies are not whole, and which nodes it waits for."""
+    text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions left"
+    awaited = report.get("filling_waits_for")
+    if not awaited:
+        return text
+    return f"{text}, waiting for {names_text(awaited)}. Until then, reads of keys that do not exist may be unavailable."
+
+
+def _not_connected(name: str, reports: dict[str, Document]) -> list[str]:
+    """The nodes that answer and that `name` reports no connection to."""
+    connected = reports[name].get("connected_to")
+    if connected is None:
+        return []
+    return [other for other in reports if "connected_to" in reports[other] and other not in (name, *connected)]

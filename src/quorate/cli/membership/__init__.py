@@ -1,0 +1,1 @@
+"""Commands that change the members or the feature level, and show the progress of a change."""

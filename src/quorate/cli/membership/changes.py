@@ -1,0 +1,280 @@
+"""join, leave, replace, weight, abort: who belongs to the cluster.
+
+Each change is planned first: the plan is shown, and begun once the operator says yes. The nodes then carry it out by
+themselves; the command only looks on, and goes on looking through other members if the node that it asked goes away.
+
+Changes are one after the other. A command that finds another one under way waits for its end and then plans; and if
+the ring has changed between plan and yes, the plan does not hold any more and is made again. So commands that are given
+at once through several nodes all come to their end. Whether a plan was carried out or taken back is seen from the
+members once it has ended.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import click
+
+from quorate.cli.common.confirmation import check_answerable, even_if_running_option, yes_option
+from quorate.cli.common.options import node_options
+from quorate.cli.connections import cluster_link
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.membership.descriptions import is_granted, plan_text, summary_text
+from quorate.cli.membership.plan_tables import print_plan
+from quorate.cli.membership.transfers import print_transfers, watch_plan
+from quorate.cli.output.tables import show_document
+from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
+from quorate.core.store import FIXED_REGION
+
+PLANS_MAX = 20
+"""So often a plan is made again because the ring has changed in between."""
+
+CHANGE_SEEN_WITHIN_S = 3.0
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def _change_options(function: F) -> F:
+    """--plan-only, --yes, and what all commands have."""
+    function = yes_option(node_options(function))
+    return click.option("--plan-only", is_flag=True, help="Show the plan without starting it.")(function)
+
+
+def _stopped_options(function: F) -> F:
+    """--stopped and what belongs to it."""
+    function = even_if_running_option(function)
+    return click.option(
+        "--stopped",
+        is_flag=True,
+        help="NODE will not come back: do not wait for it, and give up writes that only it has.",
+    )(function)
+
+
+def _region_option(function: F) -> F:
+    return click.option("--region", help="Instead of NODE: all nodes in this region.")(function)
+
+
+def _whom(name: str | None, region: str | None) -> dict[str, str]:
+    """The node or the region, as fields of a change."""
+    if name is not None and region is not None:
+        raise click.UsageError("name a node or a region, not both")
+    if region is not None:
+        return {"region": region}
+    if name is None:
+        raise click.UsageError("Missing argument 'NODE'.")
+    return {"node": name}
+
+
+@click.command("join", epilog="\b\nExamples:\n  quorate join n4\n  quorate join n4 --yes --json")
+@click.argument("name", metavar="NODE", required=False)
+@_region_option
+@_change_options
+def join_command(name: str | None, region: str | None, **how: Any) -> int:
+    """Add NODE to the cluster.
+
+    First start it with `quorate start --name NODE --join HOST:PEERPORT`. `quorate members` then lists it as a
+    candidate. Reads and writes continue during the change.
+
+    To add all workers of a host, use the host's name: n4 for n4.1 and n4.2. `leave`, `replace`, `weight` and `force`
+    accept it too.
+    """
+    return _change({"kind": "join", **_whom(name, region)}, **how)
+
+
+@click.command("leave", epilog="\b\nExamples:\n  quorate leave n4\n  quorate leave n4 --stopped")
+@click.argument("name", metavar="NODE", required=False)
+@_region_option
+@_stopped_options
+@_change_options
+def leave_command(name: str | None, region: str | None, stopped: bool, even_if_running: bool, **how: Any) -> int:
+    """Remove NODE: it hands over its data to the other nodes, and then its process ends.
+
+    If NODE is down and will not come back, add --stopped. The command is refused if fewer nodes or hosts would remain
+    than a bucket's n. A dead node can then be removed with `quorate replace`, or with `quorate force` if you have no
+    new node.
+
+    A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
+    """
+    return _change({"kind": "leave", **_whom(name, region), **_stopped(stopped, even_if_running)}, **how)
+
+
+@click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")
+@click.argument("name", metavar="NODE")
+@click.option("--by", required=True, metavar="CANDIDATE", help="The new node, started with --join.")
+@_stopped_options
+@_change_options
+def replace_command(name: str, by: str, stopped: bool, even_if_running: bool, **how: Any) -> int:
+    """Replace NODE with a new node, in one change.
+
+    If NODE is down and will not come back, add --stopped.
+    """
+    return _change({"kind": "replace", "node": name, "by": by, **_stopped(stopped, even_if_running)}, **how)
+
+
+@click.command("weight", epilog="\b\nExample:\n  quorate weight n2 2")
+@click.argument("name", metavar="NODE")
+@click.argument("weight", type=click.IntRange(1))
+@_change_options
+def weight_command(name: str, weight: int, **how: Any) -> int:
+    """Give NODE a share of the data that is WEIGHT times that of a node with weight 1."""
+    return _change({"kind": "weight", "node": name, "weight": weight}, **how)
+
+
+@click.command("relocate", epilog="\b\nExample:\n  quorate relocate n2 --zone b")
+@click.argument("name", metavar="NODE", required=False)
+@click.option("--host", default="", help="The node's new host.")
+@click.option("--zone", default="", help="The node's new zone.")
+@click.option("--region", hidden=True)
+@_change_options
+def relocate_command(name: str | None, host: str, zone: str, region: str | None, **how: Any) -> int:
+    """Change the host or zone of NODE.
+
+    Replicas of a key are placed on different hosts and in different zones, so this moves data. To change addresses,
+    restart the node with the new ones instead.
+    """
+    if region is not None and name is None and not host and not zone:
+        return _change({"kind": "rename", "region": "", "by": region}, **how)  # For the nodes that have none.
+    if region is not None:
+        raise click.UsageError(FIXED_REGION)
+    if name is None:
+        raise click.UsageError("name the node")
+    if not host and not zone:
+        raise click.UsageError("add --host, --zone or both")
+    return _change({"kind": "relocate", "node": name, "host": host, "zone": zone}, **how)
+
+
+@click.command("abort", epilog="\b\nExample:\n  quorate abort")
+@node_options
+def abort_command(node: str, password: str | None, as_json: bool) -> None:
+    """Abort the change of members or buckets that is in progress.
+
+    This works until reads have moved to the new replicas (stage 2 in `quorate transfers`). After that, wait until the
+    change is complete, and undo it with the opposite change.
+    """
+    with ClusterLink(node, password) as link:
+        before = link.ask("KV.TRANSFERS")
+        document = link.ask("KV.ABORT", write=True)
+    if as_json:
+        click.echo(json.dumps(document, indent=1))
+        return
+    if document["plan"] is None and before["plan"] is not None:
+        click.echo(f"plan {before['plan']} was taken back")
+    print_transfers(document)
+
+
+def _change(change: dict[str, Any], node: str, password: str | None, as_json: bool, yes: bool, plan_only: bool) -> int:
+    """Plan, ask, begin and look on; gives the exit code."""
+    if not plan_only:
+        check_answerable(yes, as_json)
+    with ClusterLink(node, password) as link:
+        if plan_only:
+            plan = _planned(link, change)
+            _show(plan, change, as_json)
+            return OK
+        link.learn_members()
+        for _ in range(PLANS_MAX):
+            _wait_for_others(link)
+            plan, begun = _begin(link, change, yes, as_json)
+            if begun is not None:
+                return _look_on(link, change, plan, begun, as_json)
+            click.echo("the ring has changed meanwhile: planning again", err=True)
+    raise Unavailable(f"the ring changed {PLANS_MAX} times before the plan could be begun; try again")
+
+
+def _stopped(stopped: bool, even_if_running: bool) -> dict[str, bool]:
+    """The fields of a change."""
+    if even_if_running and not stopped:
+        raise click.UsageError("--even-if-running needs --stopped")
+    return {"stopped": stopped, "even_if_running": True} if even_if_running else {"stopped": stopped}
+
+
+def _planned(link: ClusterLink, change: dict[str, Any]) -> dict[str, Any]:
+    plan: dict[str, Any] = link.question("KV.PLAN", json.dumps(change))
+    return plan
+
+
+def _wait_for_others(link: ClusterLink) -> None:
+    """Look on until no change is under way."""
+    while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
+        click.echo(f"{plan_text(document)}; waiting for its end", err=True)
+        watch_plan(link, document)
+
+
+def _begin(
+    link: ClusterLink, change: dict[str, Any], yes: bool, as_json: bool
+) -> tuple[dict[str, Any], dict[str, Any] | None]:
+    """(the plan, what KV.TRANSFERS says of it once it is begun; None if the ring has changed, so that it is not).
+
+    Raises `Abort` if the operator does not want it.
+    """
+    plan: dict[str, Any] = {}
+    try:
+        plan = _planned(link, change)
+        if plan.get("blocked"):
+            click.echo(f"nothing was changed. {'; '.join(plan['blocked'])}", err=True)
+            raise click.exceptions.Exit(ERROR)
+        if not as_json:
+            print_plan(plan, summary_text(change, plan))
+        if not yes and not click.confirm("Begin it?", err=True):
+            click.echo("nothing was changed", err=True)
+            raise click.exceptions.Exit(ERROR)
+        return plan, link.question("KV.COMMIT", plan["id"], json.dumps(change), write=True)
+    except CallerError:
+        now = _change_since(link, plan)
+        if now is None:
+            raise
+        # Begun by another operator in the same moment, or by us and the answer was lost: or not begun.
+        return plan, now if plan and now["plan"] == plan["id"] else None
+    except (OutcomeUnknown, Unavailable) as error:
+        if not plan:
+            raise
+        try:
+            now = link.question("KV.TRANSFERS")
+        except Unavailable:
+            raise error from None  # What became of the commit counts, not who could have said so.
+        if now["plan"] != plan["id"] and now["ring_version"] <= plan["ring_version"]:
+            raise
+        return plan, now
+
+
+def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
+    """What KV.TRANSFERS says if a change is why something was refused; None if it was refused for what it is.
+
+    Whoever refuses a commit because the ring has changed may go by the new ring only a moment later.
+    """
+    give_up_at = time.monotonic() + (CHANGE_SEEN_WITHIN_S if plan else 0.0)
+    while True:
+        now: dict[str, Any] = link.question("KV.TRANSFERS")
+        if now["plan"] is not None or (plan and now["ring_version"] > plan["ring_version"]):
+            return now
+        if time.monotonic() >= give_up_at:
+            return None
+        cluster_link.pause()
+
+
+def _look_on(
+    link: ClusterLink, change: dict[str, Any], plan: dict[str, Any], begun: dict[str, Any], as_json: bool
+) -> int:
+    """Wait for the end of a plan that was begun, and say what came of it."""
+    ended = begun
+    if begun["plan"] == plan["id"]:
+        ended = watch_plan(link, begun)
+    members = link.until(lambda _: True, "KV.MEMBERS", ended["ring_version"])
+    granted = is_granted(change, plan, members)
+    if as_json:
+        click.echo(json.dumps(ended, indent=1))
+    elif granted:
+        click.echo(f"done: {summary_text(change, plan)} (ring version {ended['ring_version']})")
+    if not granted:
+        text = "was taken back, by an operator or because a new member did not connect: nothing has changed"
+        click.echo(f"plan {plan['id']} {text}", err=True)
+        return ERROR
+    return OK
+
+
+def _show(plan: dict[str, Any], change: dict[str, Any], as_json: bool) -> None:
+    show_document(plan, as_json, lambda plan: print_plan(plan, summary_text(change, plan)))

@@ -1,0 +1,103 @@
+"""force: go on without a majority that is lost for good.
+
+The one change that nobody decides by consensus, for those who would have to agree are gone. If they are not, two
+clusters go on from here under one name, and what the other one takes in is thrown away. So the operator is told what
+is at stake, and types a word that is not typed by habit.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+import msgspec
+
+from quorate.cli.common.confirmation import check_answerable, even_if_running_option, yes_option
+from quorate.cli.common.options import node_options
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.exit_codes import ERROR
+from quorate.cli.membership.transfers import print_transfers
+from quorate.core.errors import CallerError
+from quorate.core.ring.ring import Member
+from quorate.core.ring.workers import called
+
+WORD = "lost"
+ID_DIGITS_MIN = 6
+
+
+@click.command("force", epilog="\b\nExample:\n  quorate force --lost n2 --lost n3")
+@click.option(
+    "--lost", "lost", multiple=True, required=True, metavar="NODE", help="A node that is lost for good. Repeatable."
+)
+@even_if_running_option
+@yes_option
+@node_options
+def force_command(
+    lost: tuple[str, ...], even_if_running: bool, node: str, password: str | None, as_json: bool, yes: bool
+) -> None:
+    """Remove nodes that are lost for good, without a majority.
+
+    Name all lost nodes in one command. Use it if `quorate replace` and `quorate leave` cannot remove them:
+
+    \b
+    - The remaining nodes are not a majority.
+    - Several nodes are lost at the same time.
+    - Too few nodes would remain for a bucket's n, and you have no new node.
+
+    It gives up the writes that only the lost nodes have, and any change of members or buckets in progress. The
+    remaining replicas then repair each other. The command is refused if a lost node still answers.
+    """
+    check_answerable(yes, as_json)
+    with ClusterLink(node, password) as link:
+        members = link.ask("KV.MEMBERS")["members"]
+        ring = link.ask("KV.RING")
+        staying = _staying(members, lost)
+        if not yes:
+            _ask(ring["cluster_id"], lost, staying)
+        insisting = ("RUNNING",) if even_if_running else ()
+        document = link.ask("KV.FORCE", json.dumps(list(lost)), *insisting, write=True)
+    if as_json:
+        click.echo(json.dumps(document, indent=1))
+    else:
+        print_transfers(document)
+        for warning in document.get("warnings", []):
+            click.secho("warning: ", fg="yellow", bold=True, nl=False)
+            click.echo(warning)
+
+
+def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
+    """The names of those that are left; raises `CallerError` if `lost` names a stranger, or everybody."""
+    known = [msgspec.convert(member, Member) for member in members]
+    gone: list[Member] = []
+    for name in lost:
+        found = called(known, name)
+        if not found:
+            names = ", ".join(member.name for member in known)
+            raise CallerError(f"no member is called '{name}'. Members: {names}")
+        gone += found
+    staying = [member.name for member in known if member not in gone]
+    if not staying:
+        raise CallerError("no node would remain: name only the lost ones")
+    return staying
+
+
+def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str]) -> None:
+    click.secho("THIS CAN LOSE ACKNOWLEDGED WRITES.", fg="red", bold=True, err=True)
+    click.echo(
+        f"The cluster continues without {', '.join(lost)}, on {', '.join(staying)}.\n"
+        "- Writes that only the lost nodes have are given up, and so is any change in progress.\n"
+        "- A lost node that comes back hands over its values and stops for good. Its changes of members and buckets\n"
+        "  are dropped.\n"
+        "- If `quorate replace NODE --by NEW --stopped` or `quorate leave NODE --stopped` works, use that instead.",
+        err=True,
+    )
+    typed = click.prompt(
+        f"Type '{WORD}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to continue",
+        default="",
+        show_default=False,
+        err=True,
+    ).strip()
+    if typed != WORD and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
+        click.echo("nothing was changed", err=True)
+        raise click.exceptions.Exit(ERROR)

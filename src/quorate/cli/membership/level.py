@@ -1,0 +1,54 @@
+"""level show, level raise: the last step of an upgrade (`core.feature_level`)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from quorate.cli.common.confirmation import check_answerable, yes_option
+from quorate.cli.common.options import node_options
+from quorate.cli.connections.link import Link
+from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.inspection.problems import names_text
+from quorate.cli.output.tables import show_document, show_line
+
+
+@click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")
+def level_command() -> None:
+    """Show the cluster's feature level, or raise it after an upgrade."""
+
+
+@level_command.command("show")
+@node_options
+def show_command(node: str, password: str | None, as_json: bool) -> None:
+    """Show the feature level, and the highest level that each member supports."""
+    with Link(node, password) as link:
+        show_document(link.document("KV.LEVEL", "SHOW"), as_json, _print)
+
+
+@level_command.command("raise")
+@yes_option
+@node_options
+def raise_command(yes: bool, node: str, password: str | None, as_json: bool) -> int:
+    """Raise the feature level to the highest that all members support.
+
+    Run it when all nodes are upgraded and up. Afterwards they use the formats of the new version, and cannot go back to
+    the old one. Safe to run repeatedly, under load.
+    """
+    check_answerable(yes, as_json)
+    if not yes and not click.confirm("Nodes cannot go back to an older version afterwards. Continue?", err=True):
+        click.echo("The feature level was not changed.", err=True)
+        return ERROR
+    with Link(node, password) as link:
+        show_document(link.document("KV.LEVEL", "RAISE", write=True), as_json, _print)
+    return OK
+
+
+def _print(document: dict[str, Any]) -> None:
+    show_line(f"feature level {document['feature_level']}")
+    members: dict[int | None, list[str]] = {}
+    for name, level in document["supported"].items():
+        members.setdefault(level, []).append(name)
+    for level, names in members.items():
+        show_line(f"{names_text(names)}: {'no answer' if level is None else f'up to level {level}'}")

@@ -1,0 +1,1 @@
+"""Commands that run nodes: up, start and doctor."""

@@ -1,0 +1,121 @@
+"""start: one node in the foreground."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import cluster_password_option
+from quorate.core.limits import WORKERS_MAX
+from quorate.server.configuration import NodeConfiguration, load_configuration
+from quorate.server.directory.worker_directory import WORKERS_FILE
+
+
+@click.command(
+    "start",
+    epilog="\b\nExamples:\n  quorate start --data ./n1                               a new cluster; later, its node\n"
+    "  quorate start --data /srv/quorate --peers h1:7601,h2:7601,h3:7601       on each of three hosts\n"
+    "  quorate start --data /mnt/n1 --new-cluster              the same in an empty volume, at the first start\n"
+    "  quorate start --data quorate-data/n2                    one node of `quorate up`\n"
+    "  quorate start --name n2 --data /srv/n2 --cluster cluster.json --config n2.toml\n"
+    "  quorate start --name n4 --data /srv/n4 --cluster cluster.json --join 10.0.0.1:7601\n"
+    "  quorate start --name n4 --workers 4 --data /srv/n4 --config n4.toml --join 10.0.0.1:7601",
+)
+@click.option("--name", help="The node's name.")
+@click.option("--data", help="The node's data directory.")
+@click.option("--config", type=click.Path(dir_okay=False, path_type=Path), help="TOML file. Options override it.")
+@click.option("--cluster", metavar="FILE", help="A member's cluster.json: gives a new directory its membership.")
+@click.option(
+    "--join",
+    metavar="HOST:PORT,…",
+    help="Peer addresses of members: a new node joins their cluster; a member looks there for the others.",
+)
+@click.option(
+    "--peers",
+    metavar="HOST:PORT,…",
+    help="Peer addresses of all nodes, this one's included: the nodes start a cluster together.",
+)
+@click.option("--new-cluster", is_flag=True, default=None, help="Start a new cluster in an empty directory.")
+@click.option("--client-listen", metavar="HOST:PORT", help="Listen for clients here.")
+@click.option(
+    "--http-listen", metavar="HOST:PORT", help="Listen for HTTP here.  [default: 127.0.0.1, client port + 100]"
+)
+@click.option("--peer-listen", metavar="HOST:PORT", help="Listen for other nodes here.")
+@click.option("--client-advertise", metavar="HOST:PORT", help="Address that clients connect to, if different.")
+@click.option("--http-advertise", metavar="HOST:PORT", help="Address for HTTP clients, if different.")
+@click.option(
+    "--http-host",
+    "http_hosts",
+    multiple=True,
+    metavar="NAME",
+    help="Another host name that HTTP requests may use.",
+)
+@click.option("--peer-advertise", metavar="HOST:PORT", help="Address that other nodes connect to, if different.")
+@click.option(
+    "--host", help="Name of its machine. Replicas of a key are placed on different hosts.  [default: its name]"
+)
+@click.option("--zone", help="Zone of the node.")
+@click.option("--region", help="Region of the node, if the cluster spans data centres that are far apart.")
+@click.option("--weight", type=int, help="Its share of the data, relative to other nodes.")
+@click.option(
+    "--workers",
+    type=click.IntRange(1, WORKERS_MAX),
+    help="Number of worker processes on this host.  [default: as the directory has, or 1]",
+)
+@cluster_password_option
+@click.option("--tls-certificate", metavar="FILE", help="Certificate: clients then need TLS.")
+@click.option("--tls-key", metavar="FILE", help="Key of the certificate, if it is in another file.")
+@click.option("--tls-client-ca", metavar="FILE", help="Accept clients with a certificate from this CA only.")
+@click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
+@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
+@click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
+@click.option("--grace", "grace_s", type=int, metavar="SECONDS", help="Time that a new cluster keeps tombstones.")
+@click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    help="Least severe log lines to write.  [default: info]",
+)
+@click.option("--insecure", is_flag=True, default=None, help="Listen for other machines without authentication.")
+@click.option("--attached", is_flag=True, hidden=True, help="Stop when stdin ends; report peers on stdout.")
+@click.option("--supervised", is_flag=True, hidden=True, help="The parent answers what clients ask of local nodes.")
+@click.option("--json", "as_json", is_flag=True, hidden=True, help="Events are JSON anyway.")
+def start_command(config: Path | None, attached: bool, supervised: bool, as_json: bool, **flags: Any) -> int:
+    """Run one node until Ctrl-C or SIGTERM.
+
+    If the data directory belongs to a node, that node resumes. If the directory does not exist, the node starts
+    a new cluster. An empty directory is refused without --new-cluster, because its volume may not be mounted.
+
+    To start a cluster on several machines, run the same command on each, with the addresses of all in --peers. Each
+    needs the same QUORATE_SECRET and QUORATE_PASSWORD. The same command resumes a node, and replaces a lost disk.
+
+    To add a node to a cluster, use --join, and then run `quorate join NAME`. The new node needs the cluster's secret:
+    from --cluster (the cluster.json of any member), `secret` in --config, or QUORATE_SECRET.
+
+    --workers K runs K processes n4.1, n4.2, … on one host, for several cores. Each has its own directory in --data, and
+    uses the ports that follow those given. If one ends, the others continue.
+
+    Prints a JSON line on stdout when the node is ready. The log goes to stderr.
+    """
+    configuration = configuration_of(config, flags)
+    if configuration.workers > 1 or (configuration.data and (Path(configuration.data) / WORKERS_FILE).exists()):
+        from quorate.cli.nodes.worker_host import has_workers, run_host  # noqa: PLC0415 - one node does without
+
+        if has_workers(configuration):
+            return run_host(configuration, config, flags)
+    # Imported late: a mistake in the configuration is answered without loading the engine.
+    from quorate.server.process import run_node  # noqa: PLC0415
+
+    load = None if config is None else lambda: load_configuration(config, flags)
+    return run_node(configuration, attached, supervised=supervised, load=load)
+
+
+def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfiguration:
+    """What the file, the command line and the environment say. Raises `StartupError`; completes `flags`."""
+    flags["http_hosts"] = list(flags.get("http_hosts") or ()) or None
+    # No flag: others see command lines.
+    flags["secret"] = os.environ.get("QUORATE_SECRET") or None
+    return load_configuration(config, flags)

@@ -1,0 +1,111 @@
+"""up: a whole cluster on this machine, one process a node, or several (`--workers`); `supervisor` runs them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import cluster_password_option
+from quorate.cli.common.program_name import program_name
+from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, LocalCluster, plan_cluster
+from quorate.cli.nodes.supervisor import Child, RunOptions, Supervisor
+from quorate.cli.output.hosts import host_lines
+from quorate.core.limits import WORKERS_MAX
+from quorate.core.ring.workers import by_host
+from quorate.server.cluster.cluster_file import mark_served
+from quorate.server.directory.private_files import close_to_others, keep_private
+
+_KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
+"""Variables that are kept from the nodes: they have both from the cluster's file."""
+
+
+@click.command(
+    "up",
+    epilog="\b\nExamples:\n  quorate up\n  quorate up --nodes 5 --port 8400 --data /tmp/five --engine memory\n"
+    "  quorate up --nodes 3 --workers 2 --data /tmp/six",
+)
+@click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes.  [default: 3]")
+@click.option(
+    "--workers",
+    type=click.IntRange(1, WORKERS_MAX),
+    help=f"Processes for each node, for several cores; at most {PROCESSES_MAX} in all.  [default: 1]",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_000),
+    help="Base port: node i, or the i-th process, serves clients on port+i.  [default: 7400]",
+)
+@click.option(
+    "--data",
+    default="quorate-data",
+    show_default=True,
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Data directory of the cluster, with a directory for each node.",
+)
+@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
+@click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
+@click.option(
+    "--grace", "grace_s", type=int, metavar="SECONDS",
+    help="Minimum time to keep tombstones of deleted keys.  [default: 86400]",
+)  # fmt: skip
+@cluster_password_option
+@click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines on stdout, for programs.")
+def up_command(
+    nodes: int | None,
+    workers: int | None,
+    port: int | None,
+    data: Path,
+    engine: Any,
+    partitions: int | None,
+    grace_s: int | None,
+    password: str | None,
+    as_json: bool,
+) -> int:
+    """Run a whole cluster on this machine until Ctrl-C.
+
+    Run it again with the same --data to resume the same cluster.
+    """
+    keep_private()
+    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers)
+    close_to_others(plan.path)
+    environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
+    options = RunOptions("node", environment, as_events=as_json, controlled=True)
+
+    def serves(children: list[Child]) -> None:
+        mark_served(plan.cluster_path)
+        if not as_json:
+            _announce(plan, children)
+
+    return asyncio.run(Supervisor(plan.specs(), options, serves).run())
+
+
+def _announce(plan: LocalCluster, children: list[Child]) -> None:
+    """Say that the cluster serves, where, and what to try."""
+    verb = "created" if plan.created else "resumed"
+    members = {member.name: member for member in plan.cluster.ring.members}
+    hosts = by_host(children, lambda child: (child.spec.name, members[child.spec.name].host))
+    workers = max(len(those) for _, those in hosts)
+    count = f"{len(hosts)} nodes" + (f" of {workers} workers" if workers > 1 else "")
+    lines = ["", click.style(f"Cluster {verb}: {count}, data in {plan.path}", bold=True)]
+    lines += [f"  {line}" for line in host_lines([(name, [child.listen for child in those]) for name, those in hosts])]
+    suggestions = _suggestions(children[0].listen["client"], bool(plan.cluster.password))
+    lines += ["", "Try in another terminal:", *(f"  {line}" for line in suggestions)]
+    lines += ["", "Ctrl-C stops the cluster; the same command resumes it.", ""]
+    click.echo("\n".join(lines))
+
+
+def _suggestions(client_address: str, has_password: bool) -> list[str]:
+    node = "" if client_address == "127.0.0.1:7401" else f" --node {client_address}"
+    password = " --password …" if has_password else ""
+    port = client_address.rpartition(":")[2]
+    program = program_name()
+    return [
+        f"{program} put carts alice '{{\"milk\": 1}}' --type application/json{node}{password}",
+        f"{program} get carts alice{node}{password}",
+        f"{program} status{node}{password}",
+        f"redis-cli -c -p {port}{' --askpass' if has_password else ''} set carts:bob hello",
+    ]

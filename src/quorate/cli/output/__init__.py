@@ -1,0 +1,1 @@
+"""How commands format what they print."""

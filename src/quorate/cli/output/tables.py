@@ -1,0 +1,128 @@
+"""What commands show: JSON for scripts, tables and progress bars for people.
+
+Tables and bars are those of rich, which is imported only when one is really shown: it costs more than all the rest of a
+command.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import sys
+import textwrap
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from quorate.cli.output.short_names import shortened
+
+if TYPE_CHECKING:
+    from rich.table import Table
+
+UNLIMITED_WIDTH = 10_000
+_STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
+
+
+def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) -> None:
+    """Print what a node answered: as it is, or by `as_text`, on a screen with short names."""
+    if as_json:
+        click.echo(json.dumps(document, indent=1))
+        return
+    if screen_width() is not None:
+        document, ends = shortened(document)
+        if ends:
+            show_line(f"Names are shown without {' and '.join(ends)}")
+    as_text(document)
+
+
+def screen_width() -> int | None:
+    """Characters in a line of the terminal, or as COLUMNS says. None: the output goes to a file or a program, which
+    must not lose anything to an imagined screen."""
+    if sys.stdout.isatty() or "COLUMNS" in os.environ:
+        return shutil.get_terminal_size().columns
+    return None
+
+
+@contextmanager
+def progress_bar(total: float, width: int = 40, time_left: bool = False) -> Iterator[Callable[[float, str], None]]:
+    """Gives `show(completed, text)`, which moves a bar on a terminal, and does nothing elsewhere."""
+    if not sys.stderr.isatty():
+        yield lambda completed, text: None
+        return
+    from rich.console import Console  # noqa: PLC0415
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn  # noqa: PLC0415
+
+    columns = (BarColumn(width), TextColumn("{task.percentage:>3.0f}%  {task.description}", markup=False))
+    clock = TimeRemainingColumn() if time_left else TimeElapsedColumn()
+    with Progress(*columns, clock, console=Console(stderr=True)) as bar:
+        task = bar.add_task("", total=total)
+        yield lambda completed, text: bar.update(task, completed=completed, description=text)
+
+
+def table_of(*columns: str) -> Table:
+    """An empty table with these columns."""
+    from rich import box  # noqa: PLC0415
+    from rich.table import Table  # noqa: PLC0415
+
+    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
+    for column in columns:
+        table.add_column(column, overflow="fold")
+    return table
+
+
+def show_table(table: Table, by_importance: bool = False) -> None:
+    """Print it on stdout. `by_importance`: if the screen is too narrow, leave out the last columns."""
+    from rich.console import Console  # noqa: PLC0415
+
+    console = Console(width=screen_width() or UNLIMITED_WIDTH)
+    unlimited = console.options.update(width=UNLIMITED_WIDTH)
+    hidden: list[str] = []
+    while by_importance and console.measure(table, options=unlimited).maximum > console.width and table.columns[1:]:
+        hidden.insert(0, str(table.columns.pop().header))
+    console.print(table)
+    if hidden:
+        show_line(f"More columns in a wider window, or with --json: {', '.join(hidden)}")
+
+
+def show_line(text: str, mark: str = "") -> None:
+    """Print a sentence on stdout, wrapped at the words, after a `mark` in colour. Commands in `backquotes` stay in one
+    piece, to be copied."""
+    text = mark + text
+    width = screen_width()
+    if width is not None:
+        whole = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+        lines = textwrap.wrap(whole, width, break_long_words=False, break_on_hyphens=False, subsequent_indent="  ")
+        text = "\n".join(lines).replace("\0", " ")
+    click.echo(click.style(mark, fg="yellow", bold=True) + text.removeprefix(mark))
+
+
+def coloured_state(state: str) -> str:
+    """A node's state, in the colour of how bad it is."""
+    return f"[{_STATE_STYLES.get(state, 'yellow')}]{state}[/]"
+
+
+def shown(value: object) -> str:
+    """A field of a document; a dash if there is nothing in it."""
+    return "–" if value is None or value == "" else str(value)
+
+
+def size_text(size_bytes: int) -> str:
+    """1536 → "1.5 KiB"."""
+    size = float(size_bytes)
+    for unit in ("bytes", "KiB", "MiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} GiB"
+
+
+def duration_text(seconds: float) -> str:
+    """90 → "1.5 min"."""
+    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
+        if seconds >= size:
+            return f"{seconds / size:.1f} {unit}"
+    return f"{seconds:.0f} s"

@@ -1,0 +1,1 @@
+"""Commands that back up, restore, repair and copy a cluster."""

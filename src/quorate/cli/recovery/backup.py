@@ -1,0 +1,305 @@
+"""backup: every node writes a copy of its store to a folder, at the same time (see `server.backups`).
+
+The nodes do the work; this command starts them all at once, looks on, and adds up. So what a node writes, it writes to
+its own disk, or to a place that all nodes reach under the same path.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from quorate.cli.common.options import json_option, node_options
+from quorate.cli.connections.cluster_link import pause
+from quorate.cli.connections.link import Link
+from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
+from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
+from quorate.core.backups import ID_FORMAT, KEEP_MAX
+from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
+from quorate.core.ring.coverage import uncovered_partitions
+from quorate.core.ring.region_changes import buckets_elsewhere
+from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
+
+NODES_AT_ONCE: Final = 1_024
+"""All of a cluster: copies that were made at the same time have the most in common."""
+
+folder_argument = click.argument("folder", metavar="DEST", type=click.Path(path_type=Path))
+
+
+class _BackupGroup(click.Group):
+    """`quorate backup DEST` means `quorate backup create DEST`."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        return super().resolve_command(ctx, args if args[0] in self.commands else ["create", *args])
+
+
+@click.group(
+    "backup",
+    cls=_BackupGroup,
+    context_settings={"ignore_unknown_options": True},
+    subcommand_metavar="DEST [--keep K] | COMMAND DEST",
+    epilog="\b\nExamples:\n  quorate backup /backups --keep 7\n  quorate backup list /backups --json\n"
+    "  quorate backup verify /backups",
+)
+def backup_command() -> None:
+    """Back up the cluster while it is running. `quorate restore` loads a backup into a cluster.
+
+    Every node writes its part to the folder DEST: on its own disk, or in one place that all nodes reach. Unchanged
+    files are shared with earlier backups in DEST.
+    """
+
+
+@backup_command.command(
+    "create",
+    short_help="Write a backup to DEST (the default).",
+    epilog="\b\nExample:\n  quorate backup /backups --keep 7",
+)
+@folder_argument
+@click.option("--keep", type=click.IntRange(1, KEEP_MAX), help="Afterwards, remove all backups but the latest K.")
+@click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
+@click.option("--region", help="Copy only the nodes in this region. They have all data.")
+@node_options
+def create_command(
+    folder: Path, keep: int | None, full: bool, region: str | None, node: str, password: str | None, as_json: bool
+) -> int:
+    """Write a backup to DEST. This is what `quorate backup DEST` does.
+
+    \b
+    Exit codes:
+      0  every node has written its part
+      5  some nodes have not, but the others have every acknowledged write
+      1  the backup may lack acknowledged writes; --keep removes nothing
+    """
+    began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
+    path = str(folder.absolute())
+    with Link(node, password) as link:
+        members = link.document("KV.RING")["members"]
+    if region is not None:
+        members = [member for member in members if member.get("region", "") == region]
+        if not members:
+            raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
+    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), NODES_AT_ONCE)) as pool:
+        found: dict[str, dict[str, Any]] = {}
+
+        def on_progress(name: str, document: dict[str, Any]) -> None:
+            found[name] = document
+            done, total = (
+                sum(each.get(field, 0) for each in found.values()) for field in ("done_bytes", "total_bytes")
+            )
+            writing = sum(each["state"] == "writing" for each in found.values())
+            show_bar(done / max(1, total), f"{size_text(done)}, {writing} nodes are writing")
+
+        options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
+        start = ["START", path, backup_id, *options]
+        parts = dict(
+            zip(
+                [member["name"] for member in members],
+                pool.map(lambda member: _part(member, password, start, on_progress), members),
+                strict=True,
+            )
+        )
+    document = {
+        "id": backup_id,
+        "folder": path,
+        **_summary(parts, region),
+        "seconds": round(time.monotonic() - began, 1),
+    }
+    if keep is not None and document["covered"]:
+        document["removed"] = _prune(members, password, path, keep, parts)
+    show_document(document, as_json, _print)
+    while time.monotonic() - began < 1:  # The next backup needs another id, and ids are whole seconds.
+        pause()
+    return _exit_code(document["complete"], document["covered"])
+
+
+def _part(
+    member: dict[str, Any], password: str | None, start: list[str], on_progress: Callable[[str, dict[str, Any]], None]
+) -> dict[str, Any]:
+    """One node's part, from its beginning to its end."""
+    try:
+        with Link(member["client_address"], password) as link:
+            found: dict[str, Any] = link.document("KV.BACKUP", *start)
+            while found["state"] == "writing":
+                on_progress(member["name"], found)
+                found = link.document("KV.BACKUP", "STATUS")
+            if found.get("id") != start[2]:
+                found = {"state": "failed", "reason": "the node was restarted"}
+    except Forbidden:
+        raise
+    except QuorateError as error:
+        found = {"state": "failed", "reason": str(error)}
+    on_progress(member["name"], found)
+    return found
+
+
+def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
+    """What all parts came to; `region`: the only one that is backed up."""
+    done = [part for part in parts.values() if part["state"] == "done"]
+    uncovered = partitions = 1
+    elsewhere: list[str] = []
+    if done:
+        metadata = max((decode_metadata(part["metadata"]) for part in done), key=lambda found: found.ring.version)
+        receiving = [part["number"] for part in done if part["receives_hints"]]
+        copies = {part["number"]: part["unfilled"] for part in done}
+        uncovered = uncovered_partitions(metadata, copies, receiving, () if region is None else (region,))
+        partitions = metadata.ring.partitions
+        if region is not None:
+            elsewhere = buckets_elsewhere(metadata.ring, metadata.buckets, region)
+    for part in parts.values():
+        part.pop("metadata", None)
+    return {
+        "complete": len(done) == len(parts),
+        "covered": not uncovered,
+        "partitions": partitions,
+        "uncovered_partitions": uncovered,
+        **({"not_in_region": elsewhere} if elsewhere else {}),
+        "size_bytes": sum(part["total_bytes"] for part in done),
+        "copied_bytes": sum(part["copied_bytes"] for part in done),
+        "nodes": parts,
+    }
+
+
+def _prune(
+    members: list[dict[str, Any]], password: str | None, path: str, keep: int, parts: dict[str, dict[str, Any]]
+) -> list[str]:
+    """Have the nodes remove old backups; the ids of those."""
+    removed: set[str] = set()
+    for member in members:
+        if parts[member["name"]]["state"] == "done":
+            try:
+                with Link(member["client_address"], password) as link:
+                    removed.update(link.document("KV.BACKUP", "PRUNE", path, keep)["removed"])
+            except QuorateError as error:
+                click.echo(f"{member['name']}: old backups were not removed: {error}", err=True)
+    return sorted(removed)
+
+
+def _exit_code(complete: bool, covered: bool) -> int:
+    return ERROR if not covered else OK if complete else UNAVAILABLE
+
+
+def _print(document: dict[str, Any]) -> None:
+    table = table_of("node", "state", "size", "copied", "seconds")
+    for name, part in document["nodes"].items():
+        sizes = [size_text(part[field]) if field in part else "–" for field in ("total_bytes", "copied_bytes")]
+        table.add_row(name, part["state"], *sizes, str(part.get("seconds", "–")))
+    show_table(table)
+    for name, part in document["nodes"].items():
+        if part.get("reason"):
+            click.echo(f"{name}: {part['reason']}")
+    size, copied = size_text(document["size_bytes"]), size_text(document["copied_bytes"])
+    click.echo(f"backup {document['id']}: {size}, of which {copied} are new, in {document['seconds']} s")
+    elsewhere = document.get("not_in_region", [])
+    if elsewhere:
+        click.echo(f"The region does not store {', '.join(elsewhere)}. Back up a region that does, or all of them.")
+    else:
+        _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
+    if not document["covered"] and not elsewhere:
+        click.echo("No earlier backup was removed. Start another one when `quorate status` reports no problems.")
+    if document.get("removed"):
+        click.echo(f"removed {', '.join(document['removed'])}")
+
+
+def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
+    if uncovered:
+        click.echo(f"Acknowledged writes may be missing in {uncovered} of {partitions} partitions.")
+    elif not complete:
+        click.echo("Parts are missing. The others have every acknowledged write.")
+
+
+@backup_command.command(
+    "list", short_help="List the backups in DEST.", epilog="\b\nExample:\n  quorate backup list /backups"
+)
+@folder_argument
+@json_option
+def list_command(folder: Path, as_json: bool) -> None:
+    """List the backups in the folder DEST on this machine."""
+    documents = [_document(_listed(folder, backup_id)) for backup_id in backup_ids(folder)]
+    show_document(documents, as_json, _print_list)
+
+
+def _listed(folder: Path, backup_id: str) -> Backup:
+    """A backup of a newer version is listed without parts, so that it does not hide the others."""
+    try:
+        return read_backup(folder, backup_id)
+    except NewerFormat as error:
+        click.echo(str(error), err=True)
+        return Backup(backup_id, folder / backup_id, {}, {"all": str(error)})
+
+
+@backup_command.command(
+    "verify",
+    short_help="Compare a backup with its checksums.",
+    epilog="\b\nExample:\n  quorate backup verify /backups 20261223T161500Z",
+)
+@folder_argument
+@click.argument("backup_id", metavar="[ID]", required=False)
+@json_option
+def verify_command(folder: Path, backup_id: str | None, as_json: bool) -> int:
+    """Read the backup ID in DEST, or the latest, and compare all files with their checksums.
+
+    Exits with 0 if all parts are there and intact, 5 if the intact parts have every acknowledged write, 1 otherwise.
+    """
+    backup = chosen_backup(folder, backup_id)
+    verify_with_progress(backup)
+    document = _document(backup)
+    show_document(document, as_json, _print_verified)
+    return _exit_code(document["complete"], document["covered"])
+
+
+def verify_with_progress(backup: Backup) -> None:
+    """See `verify`; with a bar."""
+    done = 0
+    total = sum(part.size_bytes for part in backup.parts.values())
+    with progress_bar(max(1, total), time_left=True) as show_bar:
+
+        def on_bytes(count: int) -> None:
+            nonlocal done
+            done += count
+            show_bar(done, "verifying")
+
+        verify(backup, on_bytes)
+
+
+def _document(backup: Backup) -> dict[str, Any]:
+    uncovered, partitions = backup.uncovered()
+    return {
+        "id": backup.id,
+        "nodes": list(backup.parts),
+        "missing": backup.missing,
+        "problems": backup.problems,
+        "complete": bool(backup.parts) and not backup.missing,
+        "covered": not uncovered,
+        "partitions": partitions,
+        "uncovered_partitions": uncovered,
+        "size_bytes": sum(part.size_bytes for part in backup.parts.values()),
+    }
+
+
+def _print_list(documents: list[dict[str, Any]]) -> None:
+    table = table_of("backup", "size", "nodes", "missing", "acknowledged writes")
+    for document in documents:
+        covered = "all" if document["covered"] else "some may be missing"
+        missing = ", ".join(document["missing"]) or "–"
+        table.add_row(document["id"], size_text(document["size_bytes"]), str(len(document["nodes"])), missing, covered)
+    show_table(table)
+
+
+def _print_verified(document: dict[str, Any]) -> None:
+    for name, problem in document["problems"].items():
+        click.echo(f"{name}: {problem}")
+    for name in document["missing"]:
+        if name not in document["problems"]:
+            click.echo(f"{name}: its part is missing")
+    if document["complete"]:
+        click.echo(f"backup {document['id']} is complete and intact: {len(document['nodes'])} nodes")
+    _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
+    if document["problems"]:
+        click.echo("`quorate backup DEST --full` makes one that shares no file with damaged ones.")

@@ -1,0 +1,68 @@
+"""detach: copies of a cluster's data directories become a cluster of their own."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from quorate.cli.common.confirmation import check_answerable, yes_option
+from quorate.cli.exit_codes import ERROR
+from quorate.core.wire.address import split_address
+
+
+@click.command(
+    "detach",
+    epilog="\b\nExample, on each of the copies:\n  quorate detach --data /srv/copy/n1 --as staging "
+    "--peer n1=10.1.0.1:7601 --peer n2=10.1.0.2:7601",
+)
+@click.option(
+    "--data",
+    required=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="The copied data directory of one node.",
+)
+@click.option("--as", "name", required=True, metavar="NAME", help="The new cluster's name: the same for all copies.")
+@click.option(
+    "--peer",
+    "peers",
+    multiple=True,
+    metavar="NODE=HOST:PORT",
+    help="Peer address of the copy of NODE, if it differs from the original's. The same for all copies.",
+)
+@yes_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
+def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_json: bool) -> None:
+    """Turn the copy of a node into a node of a separate cluster.
+
+    Copies of all nodes of a cluster cannot run beside it: they have its identity, and are refused. Run this once for
+    each copy, with the same --as and --peer, before you start any of them. They keep the data, the password and the
+    names of the nodes, and get an id and a secret of their own.
+
+    Never run it on the data directory of a node that should stay in its cluster.
+    """
+    check_answerable(yes, as_json)
+    addresses = _addresses(peers)
+    if not yes and not click.confirm(f"Is {data} a copy, and will the original cluster never need it?", err=True):
+        click.echo("nothing was changed", err=True)
+        raise click.exceptions.Exit(ERROR)
+    from quorate.server.cluster.detaching import detach  # noqa: PLC0415 - `--help` loads no engine
+
+    identity = detach(data, name, addresses)
+    if as_json:
+        click.echo(json.dumps({"node": identity.name, "cluster_id": identity.cluster_id, "data": str(data)}))
+    else:
+        click.echo(f"{identity.name} in {data} belongs to cluster {identity.cluster_id} now")
+
+
+def _addresses(peers: tuple[str, ...]) -> dict[str, str]:
+    """Raises `UsageError`, `CallerError`."""
+    found: dict[str, str] = {}
+    for peer in peers:
+        node, separator, address = peer.partition("=")
+        if not separator or node in found:
+            raise click.UsageError(f"--peer takes NODE=HOST:PORT, once for each node, and not {peer!r}")
+        split_address(address)
+        found[node] = address
+    return found

@@ -1,0 +1,218 @@
+"""restore: read all parts of a backup as one sorted stream, and send each key's merged record to a running cluster.
+
+The cluster merges what comes with what it has, so everything here may be repeated, and the cluster may be of any size.
+A merge respects later writes and deletes. Who wants old values back in a bucket that is in use would see nothing
+happen, or find them beside the present ones; so a bucket that holds anything is refused unless `--merge` is given.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import ClusterAccess
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Link
+from quorate.cli.exit_codes import NotFound
+from quorate.cli.output.tables import progress_bar, show_document, show_line
+from quorate.cli.recovery.backup import verify_with_progress
+from quorate.cli.recovery.restored_properties import restore_properties
+from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.core.errors import CallerError, Unavailable
+from quorate.core.feature_level import FEATURE_LEVEL_MIN
+from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
+from quorate.core.limits import (
+    COMMAND_BYTES_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    RESTORE_BATCH_BYTES_MAX,
+    RESTORE_BATCH_RECORDS_MAX,
+)
+from quorate.server.backups.parts import Backup, chosen_backup
+from quorate.server.backups.reader import BackupReader
+
+CONCURRENCY: Final = 8
+"""Batches on the way."""
+RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
+"""A larger one fits into no command."""
+
+
+@click.command(
+    "restore",
+    epilog="\b\nExamples:\n  quorate restore /backups\n"
+    "  quorate restore /backups --id 20261223T161500Z --bucket carts --as carts-before",
+)
+@click.argument("folder", metavar="SRC", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option("--id", "backup_id", metavar="ID", help="The backup to load.  [default: the latest in SRC]")
+@click.option("--bucket", metavar="BUCKET", help="Load only this bucket.")
+@click.option("--as", "new_name", metavar="NAME", help="Load it as bucket NAME.")
+@click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
+@click.option("--incomplete", is_flag=True, help="Load what is there, even if acknowledged writes may be missing.")
+@node_options
+def restore_command(
+    folder: Path,
+    backup_id: str | None,
+    bucket: str | None,
+    new_name: str | None,
+    merge: bool,
+    incomplete: bool,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> None:
+    """Load a backup from SRC into a running cluster of any size, with all siblings, lifetimes and bucket properties.
+
+    SRC is a folder that `quorate backup` has written to. If each node has written to its own disk, copy these folders
+    into one first.
+
+    With --merge, later writes and deletes stay: keys that were deleted since the backup stay deleted, unless that was
+    longer ago than `grace`. To see old values, load them under another name with --as. The
+    defaults of the cluster stay as well, and the properties of buckets for which it has set any.
+    """
+    if new_name is not None and bucket is None:
+        raise click.UsageError("--as renames one bucket: name it with --bucket")
+    source = bucket_bytes(bucket) if bucket is not None else b""
+    target = bucket_bytes(new_name) if new_name is not None else source
+    backup = chosen_backup(folder, backup_id)
+    _check(backup, incomplete)
+    began = time.monotonic()
+    empty = _begin(backup, target, node, password)
+    if not (empty or merge):
+        what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
+        raise CallerError(
+            f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue a "
+            "restore that was interrupted, or to fill in only what is missing, add --merge"
+        )
+    with ClusterLink(node, password) as link:
+        restore_properties(backup.newest.cluster().buckets, source, target, empty, link)
+        has_users = bool(link.question("KV.USERS"))
+    loader = _Loader(BackupReader(backup, source), target, Patience())
+    try:
+        asyncio.run(loader.run(node, password))
+    except (Unavailable, KeyboardInterrupt):
+        click.echo(f"{loader.count} keys were restored. To continue, run the same command with --merge", err=True)
+        raise
+    if source and not loader.count:
+        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
+    document = {
+        "id": backup.id,
+        "keys": loader.count,
+        "damaged_copies": loader.reader.damaged,
+        "too_large": loader.too_large,
+        "has_users": has_users,
+        "seconds": round(time.monotonic() - began, 1),
+    }
+    show_document(document, as_json, _print)
+
+
+def _check(backup: Backup, incomplete: bool) -> None:
+    """Do without damaged parts; raises `CallerError` if the others are not enough."""
+    verify_with_progress(backup)
+    for name in backup.missing or backup.problems:
+        click.echo(f"without the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
+    if not backup.parts:
+        raise CallerError(f"backup {backup.id} has no usable part")
+    uncovered, partitions = backup.uncovered()
+    if uncovered and not incomplete:
+        raise CallerError(
+            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Copy the missing parts to "
+            f"{backup.path}, choose another backup, or load what is there with --incomplete"
+        )
+
+
+def _begin(backup: Backup, bucket: bytes, node: str, password: str | None) -> bool:
+    """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
+    epoch = max(part.epochs for part in backup.parts.values())
+    with Link(node, password) as link:
+        members = link.document("KV.RING")["members"]
+        if backup.feature_level > FEATURE_LEVEL_MIN:
+            _check_level(backup, link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
+    empty = True
+    for member in members:
+        try:
+            with Link(member["client_address"], password) as link:
+                answer = link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else []))
+        except Unavailable as error:
+            advice = "A restore needs all nodes: start it, or remove it from the cluster"
+            raise Unavailable(f"{member['name']}: {error}. {advice}") from None
+        empty = empty and answer["empty"]
+    return empty
+
+
+def _check_level(backup: Backup, level: int) -> None:
+    if level < backup.feature_level:
+        raise CallerError(
+            f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has level {level}. "
+            "Upgrade all nodes, then run `quorate level raise`"
+        )
+
+
+class _Loader:
+    """Sends the records of `reader`, in batches, as those of bucket `target` (empty: of their own)."""
+
+    def __init__(self, reader: BackupReader, target: bytes, patience: Patience) -> None:
+        self.reader = reader
+        self.count = 0
+        self.too_large = 0
+        self._target = target
+        self._patience = patience
+        self._began = time.monotonic()
+        self._partition = 0
+
+    async def run(self, node: str, password: str | None) -> None:
+        """Raises `Unavailable` if the cluster stays away."""
+        batches = self._batches()
+        with progress_bar(self.reader.partitions, time_left=True) as show_bar:
+
+            async def work() -> None:
+                for command, bucket, count in batches:
+                    await self._patience.call(partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS))
+                    self.count += count
+                    rate = self.count / max(0.001, time.monotonic() - self._began)
+                    show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
+
+            async with ClusterAccess(node, password, self._patience.attempt_ms) as access:
+                await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
+
+    def _batches(self) -> Iterator[tuple[Command, bytes, int]]:
+        """(command, a bucket in it, number of records)"""
+        arguments: list[bytes] = []
+        size = 0
+        for stored_key, body in self.reader.records():
+            self._partition, bucket, key = split_storage_key(stored_key)
+            if len(body) > RECORD_BYTES_MAX:
+                self.too_large += 1
+                continue
+            if arguments and (
+                size + len(body) > RESTORE_BATCH_BYTES_MAX or len(arguments) >= 2 * RESTORE_BATCH_RECORDS_MAX
+            ):
+                yield _command(arguments)
+                arguments, size = [], 0
+            arguments += [canonical_name(self._target or bucket, key), body]
+            size += len(body)
+        if arguments:
+            yield _command(arguments)
+
+
+def _command(arguments: list[bytes]) -> tuple[Command, bytes, int]:
+    """It goes to a replica of the first key, which most others of the batch have in common."""
+    bucket, _ = split_name(arguments[0])
+    payload = encode(b"KV.RESTORE", b"RECORDS", *arguments)
+    return Command("KV.RESTORE", payload, bytes, Safety.READ, slot_of_name(arguments[0])), bucket, len(arguments) // 2
+
+
+def _print(document: dict[str, Any]) -> None:
+    click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+    if document["damaged_copies"]:
+        click.echo(f"{document['damaged_copies']} damaged copies of records were left out")
+    if document["too_large"]:
+        click.echo(f"{document['too_large']} records are too large to be restored")
+    if not document["has_users"]:
+        show_line("This cluster has no users, and backups do not contain any. Add them with `quorate user set`.")

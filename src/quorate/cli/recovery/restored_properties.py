@@ -1,0 +1,77 @@
+"""Bucket properties of a backup: set them in the cluster that it is loaded into.
+
+Buckets for which this cluster has set any properties keep them. So do the defaults if the cluster holds data, as they
+also apply to buckets that the backup does not have. The command reports what differs, and how to change it.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Any, Final
+
+import click
+from msgspec.structs import asdict
+
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.data.bucket import changed, property_texts
+from quorate.cli.membership.transfers import watch_plan
+from quorate.core.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
+from quorate.core.errors import CallerError
+
+_QUORUM: Final = ("n", "r", "w")
+_OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
+_REGIONS: Final = ("regions",)
+"""The cluster may have others."""
+
+
+def restore_properties(table: BucketTable, source: bytes, target: bytes, empty: bool, link: ClusterLink) -> None:
+    """Set the properties in `table`; if `source` is not empty, only those of this bucket, for bucket `target`.
+
+    `empty`: the cluster, or the bucket, holds no data. What the cluster is too small for is reported, and left out.
+    """
+    wanted = {DEFAULTS: table.defaults, **table.buckets}
+    if source:
+        wanted = {target: table.buckets.get(source, NOTHING_SET)}
+    present = link.question("KV.BUCKETS")
+    if not empty:
+        present[""] = link.question("KV.DEFAULTS")
+    for bucket, settings in wanted.items():
+        name = bucket.decode(errors="replace")
+        if name in present:
+            _report_kept(name, present[name], settings)
+        else:
+            _set(bucket, settings, not empty, link)
+
+
+def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
+    here = property_texts(present)
+    others = " ".join(text for text in _texts(asdict(settings)) if text not in here)
+    if others:
+        command = f"quorate bucket set {shlex.quote(name) if name else '--defaults'} {others}"
+        click.echo(f"{_title(name)}: not changed. The backup has other properties. To set them: {command}", err=True)
+
+
+def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
+    command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
+    title = _title(bucket.decode(errors="replace"))
+    for names in (_OTHERS, _QUORUM, _REGIONS):
+        texts = _texts(asdict(settings), names)
+        if not texts:
+            continue
+        try:
+            document = changed(link, [*command, *texts], patient=True)
+            if "becomes" in document:
+                watch_plan(link, link.question("KV.TRANSFERS"))
+            if report:
+                click.echo(f"{title}: {' '.join(texts)} was set, as in the backup", err=True)
+        except CallerError as error:
+            click.echo(f"{title}: {' '.join(texts)} was not set: {error}", err=True)
+
+
+def _title(name: str) -> str:
+    return f"bucket {name}" if name else "the defaults"
+
+
+def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS + _REGIONS) -> list[str]:
+    return property_texts({name: values[name] for name in names})

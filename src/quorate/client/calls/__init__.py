@@ -1,0 +1,1 @@
+"""Runs a command until it has a reply: applies `policy` to `connections`."""

@@ -1,0 +1,404 @@
+"""Calls of the asynchronous client: from a command to its reply.
+
+The first attempt of a call is made inline: pick a node, write, await one future. Only if that fails, an `Operation`
+(the retry policy) takes over from there, with the very failure that the first attempt met.
+
+What belongs to an event loop, such as connections and tasks, is a `Session`. A client has one for each loop that it is
+used in: another `asyncio.run`, a loop in another thread, or one in a forked child. One task a session keeps house.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Sequence
+from ssl import SSLContext
+from time import monotonic
+from typing import NoReturn
+
+from quorate.client.connections.call_queue import CLOSED
+from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.opening import open_connection
+from quorate.client.connections.streams import LONG_TURN_MS, StreamNode, Traffic, now_ms
+from quorate.client.policy.housekeeping import Timetable, learn_ring
+from quorate.client.policy.pauses import Pauses
+from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.routing import Router
+from quorate.client.wire import commands
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, told_late
+from quorate.core.errors import CallerError, Overloaded, QuorateError, Unavailable
+from quorate.core.limits import (
+    CALLS_IN_FLIGHT_MAX,
+    CONNECTIONS_PER_NODE,
+    LOGIN_PATIENCE_MS,
+    PROBE_TIMEOUT_MS,
+    TLS_PATIENCE_MS,
+)
+
+
+class Session:
+    """What a client has in one event loop: connections, the ring, and a task that keeps house."""
+
+    def __init__(
+        self, seeds: Sequence[str], password: str | None, router: Router[StreamNode], tls: SSLContext | None = None
+    ) -> None:
+        self.traffic = Traffic()
+        self.router = router
+        self.closed = False
+        self._seeds = seeds
+        self._password = password
+        self._tls = tls
+        self._budget = RetryBudget()
+        self._attention = asyncio.Event()
+        self._timetable = Timetable(now_ms())
+        self._keeper: asyncio.Task[None] | None = None
+        self._deserted: dict[int, StreamNode] = {}
+        """Slot → the node that has a write of which the caller was cancelled. The next write goes there too, since a
+        node keeps their order."""
+
+    def call_keeper(self) -> None:
+        """There may be something to do beside the calls. The task is started if there is none."""
+        self._attention.set()
+        if self._keeper is None or self._keeper.done():
+            self._keeper = self.traffic.loop.create_task(self._keep_house())
+
+    def close(self) -> asyncio.Task[None] | None:
+        """Close everything; gives the task that is ending. To be called in the session's own loop."""
+        self.closed = True
+        keeper, self._keeper = self._keeper, None
+        if keeper is not None:
+            keeper.cancel()
+        for node in self.router.everyone():
+            if node.opening is not None:
+                node.opening.cancel()
+        for connection in list(self.traffic.connections):
+            connection.abort(FailureKind.LOST, CLOSED)
+        self.traffic.queue.close()
+        self.traffic.forget()
+        return keeper
+
+    async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+        """`AsyncCalls.execute`, in this session."""
+        if self.closed:
+            raise CallerError("the client is closed; connect again")
+        self._budget.calls += 1
+        traffic = self.traffic
+        waited = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
+        if waited:
+            await self._stand_in_line(command, bucket, total_ms)
+        started_ms = monotonic() * 1000.0
+        node = self._first_choice(command, bucket)
+        if node is None:
+            return await self._pursue(None, command, bucket, None, 0.0, total_ms, started_ms)
+        if not (node.connections or waited):
+            # Connecting takes turns of the loop, and this one may start many more calls.
+            await self._stand_in_line(command, bucket, total_ms)
+            started_ms = monotonic() * 1000.0
+        far_ms = self.router.far_ms(bucket, command)
+        attempt_ms = self.router.attempt_ms(node, command, total_ms, total_ms, 0, far_ms)
+        connection = node.best_connection(started_ms)
+        if connection is None or traffic.in_flight >= CALLS_IN_FLIGHT_MAX:
+            reply = await self._send(node, command, attempt_ms, total_ms)
+        else:
+            payload = command.payload(attempt_ms, started_ms, node.distance_ms)
+            answer = connection.send(payload, attempt_ms, started_ms)
+            if connection.held_up(started_ms) and len(node.connections) < CONNECTIONS_PER_NODE:
+                self._grow(node, started_ms)
+            try:
+                reply = await answer
+            except asyncio.CancelledError:
+                if command.safety is not Safety.READ:
+                    self._deserted[command.slot] = node
+                raise
+        if reply.__class__ is command.expects:
+            if node.failures:
+                node.worked()
+            return reply
+        return await self._pursue(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
+
+    def _first_choice(self, command: Command, bucket: bytes) -> StreamNode | None:
+        """The node for the first attempt; None: there is none."""
+        node = self.router.choose(bucket, command)
+        if self._deserted and command.safety is not Safety.READ:
+            before = self._deserted.pop(command.slot, None)
+            if before is not None and not (before.in_doubt or before.silent_ms or before.retired):
+                return before
+        return node
+
+    async def _stand_in_line(self, command: Command, bucket: bytes, total_ms: float) -> None:
+        """Wait for the turn of a call whose time limit has not begun; raises its outcome if the turn never comes."""
+        joined_ms = now_ms()
+        reason = await self.traffic.room(total_ms, retry=False)
+        now = now_ms()
+        command.waited_ms += now - joined_ms
+        if reason or self.closed:
+            operation = Operation(self.router, self._budget, command, bucket, total_ms, now)
+            raise operation.abandoned(reason or CLOSED)
+
+    async def _pursue(
+        self,
+        node: StreamNode | None,
+        command: Command,
+        bucket: bytes,
+        reply: Reply,
+        attempt_ms: float,
+        total_ms: float,
+        started_ms: float,
+    ) -> Reply:
+        """Go on after the first attempt, at `node`, gave `reply`."""
+        operation = Operation(self.router, self._budget, command, bucket, total_ms, started_ms)
+        while True:
+            if node is None:
+                await asyncio.sleep(attempt_ms / 1000)
+            elif command.accepts(reply):
+                operation.succeeded(node)
+                return reply
+            else:
+                if told_late(reply):
+                    node.renew()
+                operation.failed(node, reply, attempt_ms, now_ms())
+                self.call_keeper()
+            if self.closed:
+                raise operation.abandoned(CLOSED)
+            now = now_ms()
+            node, attempt_ms = operation.next(now)
+            if node is not None:
+                reply = await self._send(node, command, attempt_ms, started_ms + total_ms - now, retry=True)
+
+    async def _send(
+        self, node: StreamNode, command: Command, attempt_ms: float, remaining_ms: float, retry: bool = False
+    ) -> Reply:
+        """One attempt, with all that may have to come before it: connecting, and waiting for room.
+
+        A `retry` takes the room of the attempt before it, which may still be in flight to a silent node.
+        """
+        deadline_ms = now_ms() + remaining_ms
+        places = CALLS_IN_FLIGHT_MAX * 2 if retry else CALLS_IN_FLIGHT_MAX
+        may_connect = True
+        while not self.closed:
+            now = now_ms()
+            if node.retired:
+                return AttemptFailure(FailureKind.NOT_SENT, "the node left the cluster")
+            if not node.connections:
+                if not may_connect:
+                    return AttemptFailure(FailureKind.NOT_SENT, "the connection was lost at once")
+                may_connect = False
+                failure = await self._connected(node, min(node.connect_ms(attempt_ms), deadline_ms - now))
+                if failure is not None:
+                    self.traffic.admit()
+                    return failure
+            elif self.traffic.in_flight < places and (connection := node.best_connection(now)) is not None:
+                attempt_ms = max(1.0, min(attempt_ms, deadline_ms - now))
+                return await connection.send(command.payload(attempt_ms, now, node.distance_ms), attempt_ms, now)
+            else:
+                reason = await self.traffic.room(deadline_ms - now)
+                if reason:
+                    return AttemptFailure(FailureKind.NO_ROOM, reason)
+        return AttemptFailure(FailureKind.NOT_SENT, CLOSED)
+
+    def _grow(self, node: StreamNode, now: float) -> None:
+        """Begin to open one more connection to `node`; not more often than once a second, if it cannot be had."""
+        if node.opening is None and now >= node.grow_at_ms:
+            node.grow_at_ms = now + 1_000
+            self._open(node, node.connect_ms(PROBE_TIMEOUT_MS * 4))
+
+    def _open(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
+        """Begin to open a connection, unless that is under way already."""
+        if node.opening is None:
+            if self._tls is not None or self.router.ring is None:
+                timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
+            introduction = Introduction(self._password, self.router.cluster_id, self._tls)
+            if introduction.first_login:
+                timeout_ms += LOGIN_PATIENCE_MS
+            node.opening = asyncio.ensure_future(open_connection(node, self.traffic, introduction, timeout_ms))
+            node.opening.add_done_callback(lambda _: setattr(node, "opening", None))
+        return node.opening
+
+    async def _connected(self, node: StreamNode, timeout_ms: float) -> AttemptFailure | None:
+        """Wait until `node` has a connection; the failure says why it has none."""
+        opening = self._open(node, timeout_ms)
+        began_ms = now_ms()
+        self.traffic.connecting += 1
+        try:
+            await asyncio.wait([opening], timeout=timeout_ms / 1000)
+            if not opening.done() and now_ms() - began_ms > timeout_ms + LONG_TURN_MS:
+                await asyncio.wait([opening], timeout=timeout_ms / 1000)  # The loop had no time for it.
+            if not opening.done() and self.router.ring is None:  # A seed may turn out to be very far away.
+                await asyncio.wait([opening], timeout=2 * node.distance_ms / 1000)
+            if not opening.done() and self._first_login_ms() and node.heard_ms > began_ms:
+                await asyncio.wait([opening], timeout=self._first_login_ms() / 1000)
+        finally:
+            self.traffic.connecting -= 1
+        if not opening.done():
+            return AttemptFailure(FailureKind.NOT_SENT, f"no connection within {timeout_ms:.0f} ms")
+        if opening.cancelled():
+            return None
+        if opening.exception() is not None:  # What interrupted one call must not end another.
+            return AttemptFailure(FailureKind.NOT_SENT, "a signal handler interrupted the client")
+        return opening.result()
+
+    def _first_login_ms(self) -> float:
+        """How much longer a node may take that has answered, and judges the password for the first time."""
+        return LOGIN_PATIENCE_MS if self._password is not None and self.router.cluster_id is None else 0.0
+
+    async def _keep_house(self) -> None:
+        """Ask for newer rings, probe nodes in doubt, let figures fade; until the client is closed."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._timetable.wait_ms(self.router, now_ms()) / 1000):
+                    await self._attention.wait()
+            self._attention.clear()
+            now = now_ms()
+            self.traffic.check(now)
+            self.router.fade(now)
+            self.router.settle()
+            # What a signal handler raised in one of them has ended the loop already, and must not do so again.
+            await asyncio.gather(*(self._probe(node) for node in self.router.due_probes(now)), return_exceptions=True)
+            if self._timetable.poll_is_due(self.router, now):
+                with contextlib.suppress(QuorateError):
+                    await self.learn_ring(PROBE_TIMEOUT_MS)
+
+    async def _probe(self, node: StreamNode) -> None:
+        command = commands.ping_command()
+        if command.accepts(await self._ask(node, command, node.probe_ms())):
+            node.probed()
+
+    async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
+        """One attempt with a timer of its own, for those who see to it that the others' time limits are kept."""
+        timeout_ms += node.distance_ms
+        more_ms = self._first_login_ms() + node.connect_ms(TLS_PATIENCE_MS)
+        try:
+            async with asyncio.timeout((2 * timeout_ms + more_ms) / 1000):
+                return await self._send(node, command, timeout_ms, timeout_ms + more_ms)
+        except TimeoutError:
+            return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {2 * timeout_ms:.0f} ms")
+
+    async def connect(self, total_ms: float) -> None:
+        """Learn the ring for the first time; raises `Unavailable` or `CallerError`.
+
+        A seed that does not answer in its time goes on connecting while the others are asked: it may be far away.
+        """
+        pauses = Pauses(now_ms() + total_ms)
+        seeds: list[StreamNode] = []
+        try:
+            while True:
+                try:
+                    await self._ask_for_ring(pauses.patience_ms(now_ms(), len(self._seeds)), seeds)
+                    await self._find_region()
+                    return
+                except Unavailable as error:
+                    pause_ms = pauses.next_ms(now_ms(), error.retry_after_ms if isinstance(error, Overloaded) else 0)
+                    if not pause_ms:
+                        raise
+                    await asyncio.sleep(pause_ms / 1000)
+        finally:
+            for node in seeds:
+                node.retire()
+
+    async def _find_region(self) -> None:
+        """With several regions: find out which one is the client's. The housekeeping measures those that take long."""
+        began_ms = now_ms()
+        regions, command = self.router.regions, commands.ping_command()
+        measured = regions.to_measure(int(began_ms * 1000))
+        asked = {asyncio.ensure_future(self._ask(node, command, TLS_PATIENCE_MS)) for node in measured}
+        try:
+            while asked and (wait_ms := regions.patience_ms(now_ms() - began_ms)):
+                _, asked = await asyncio.wait(asked, timeout=wait_ms / 1000, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in asked:
+                task.cancel()
+        for node in measured:
+            if not node.measured:
+                node.doubt(began_ms)
+        self.router.settle()
+
+    async def learn_ring(self, timeout_ms: float) -> None:
+        """Ask for the ring, each node for at most `timeout_ms`; raises `Unavailable` or `CallerError`."""
+        to_close: list[StreamNode] = []
+        try:
+            await self._ask_for_ring(timeout_ms, to_close)
+        finally:
+            for other in to_close:
+                other.retire()
+
+    async def _ask_for_ring(self, timeout_ms: float, to_close: list[StreamNode]) -> None:
+        steps = learn_ring(self.router, self._seeds, to_close)
+        with contextlib.suppress(StopIteration):
+            node, command = next(steps)
+            while True:
+                node, command = steps.send(await self._ask(node, command, timeout_ms))
+
+
+class AsyncCalls:
+    """Runs commands on a cluster, from any event loop, one after the other or several at once."""
+
+    def __init__(
+        self,
+        seeds: Sequence[str],
+        password: str | None,
+        timeout_ms: float,
+        tls: SSLContext | None = None,
+        region: str | None = None,
+    ) -> None:
+        self.timeout_ms = timeout_ms
+        self._seeds = seeds
+        self._password = password
+        self._tls = tls
+        self._session = Session(seeds, password, Router(StreamNode, region), tls)
+        """The one used last."""
+        self._sessions = {self._session.traffic.loop: self._session}
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(commands.NOT_PICKLED)
+
+    async def start(self) -> None:
+        """Learn the ring from the first seed that tells it; raises `Unavailable` or `CallerError`."""
+        try:
+            await self._session.connect(self.timeout_ms)
+        except BaseException:
+            await self.close()
+            raise
+        self._session.call_keeper()
+
+    @property
+    def cluster_id(self) -> str:
+        """Of the cluster whose ring it has; empty before `start`."""
+        return self._session.router.cluster_id or ""
+
+    async def close(self) -> None:
+        """Close everything. Calls that are under way end as if their connections were lost."""
+        ending = self._session_here().close()
+        for loop, session in list(self._sessions.items()):
+            session.closed = True
+            if not session.traffic.inherited:
+                with contextlib.suppress(RuntimeError):  # That loop is closed.
+                    loop.call_soon_threadsafe(session.close)
+        if ending is not None:
+            await asyncio.wait([ending])  # Whatever it ended with is no concern of the one who closes.
+
+    def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
+        """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
+
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
+        """
+        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        session = self._session
+        if session.traffic.loop is not asyncio.get_running_loop() or session.traffic.inherited:
+            session = self._session_here()
+        return session.execute(command, bucket, total_ms)
+
+    def _session_here(self) -> Session:
+        """The session of the running loop; a new one, with the same ring, if the client was not used here before."""
+        loop = asyncio.get_running_loop()
+        before, session = self._session, self._sessions.get(loop)
+        if session is None or session.traffic.inherited:
+            session = Session(self._seeds, self._password, before.router.renewed(), self._tls)
+            session.closed = before.closed
+            if not session.closed:
+                session.call_keeper()
+            for other in list(self._sessions):
+                if other.is_closed():
+                    del self._sessions[other]
+            self._sessions[loop] = session
+        self._session = session
+        return session

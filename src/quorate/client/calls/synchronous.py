@@ -1,0 +1,276 @@
+"""Calls of the synchronous client: from a command to its reply, on the caller's own thread.
+
+What belongs to a process, such as sockets and threads, is a `Session`. A forked child notices at its first call that it
+has another process's session, and makes its own with the same ring. It takes no lock to do so, because a
+thread that the child does not have may have held it: if two threads make a session at once, the later one stays.
+
+One daemon thread a session keeps house, so that a node in doubt is probed by nobody's call. It holds the session by a
+weak reference: a client that was forgotten without `close` goes, and the thread with it.
+
+Rejected: `os.register_at_fork` for this. It does not run when uWSGI forks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from collections.abc import Callable, Sequence
+from functools import partial
+from os import getpid
+from queue import Empty, SimpleQueue
+from threading import Thread
+from time import sleep
+from typing import TYPE_CHECKING, NoReturn
+
+from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.sockets import SocketNode, now_ms
+from quorate.client.policy.housekeeping import Timetable, learn_ring
+from quorate.client.policy.pauses import Pauses
+from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.routing import Router
+from quorate.client.wire import commands
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
+from quorate.core.errors import CallerError, Overloaded, QuorateError, Unavailable
+from quorate.core.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+
+class Session:
+    """What a client has in one process: connections, the ring, and a thread that keeps house. Safe for threads."""
+
+    def __init__(
+        self, seeds: Sequence[str], password: str | None, router: Router[SocketNode], tls: SSLContext | None = None
+    ) -> None:
+        self.process = getpid()
+        self.router = router
+        self.budget = RetryBudget()
+        self.closed = False
+        self._seeds = seeds
+        self._password = password
+        self._tls = tls
+        self._timetable = Timetable(now_ms())
+        self._attention: SimpleQueue[None] = SimpleQueue()
+        self._keeper: Thread | None = None
+
+    def introduction(self) -> Introduction:
+        """For a connection that is opened now: the ring may have been learned since the last one."""
+        return Introduction(self._password, self.router.cluster_id, self._tls)
+
+    def call_keeper(self) -> None:
+        """There may be something to do beside the calls. The thread is started if there is none."""
+        if self._attention.empty():
+            self._attention.put(None)
+        if self._keeper is None or not self._keeper.is_alive():
+            self._keeper = Thread(
+                target=_keep_house, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
+            )
+            with contextlib.suppress(RuntimeError):  # The interpreter is shutting down: calls work without it.
+                self._keeper.start()
+
+    def keep_house(self) -> float:
+        """Do what is due beside the calls; gives the seconds until something may be due again."""
+        now = now_ms()
+        self.router.fade(now)
+        self.router.settle()
+        for node in self.router.due_probes(now):
+            command = commands.ping_command()
+            if command.accepts(self._ask(node, command, node.probe_ms())):
+                node.probed()
+            self._poll(now_ms())
+        self._poll(now)
+        return self._timetable.wait_ms(self.router, now_ms()) / 1000
+
+    def _poll(self, now: float) -> None:
+        """Ask for a newer ring if it is time to."""
+        if self._timetable.poll_is_due(self.router, now):
+            with contextlib.suppress(QuorateError):
+                self.learn_ring(PROBE_TIMEOUT_MS)
+
+    def _ask(self, node: SocketNode, command: Command, timeout_ms: float) -> Reply:
+        """One attempt for which a node that is far away has more time."""
+        timeout_ms += node.distance_ms
+        return node.exchange(command, timeout_ms, self.introduction, timeout_ms + node.connect_ms(TLS_PATIENCE_MS))
+
+    def connect(self, total_ms: float) -> None:
+        """Learn the ring for the first time; raises `Unavailable` or `CallerError`.
+
+        Of several seeds, one that does not answer in its time is waited for while the others are asked: it may be far
+        away.
+        """
+        pauses = Pauses(now_ms() + total_ms)
+        seeds: list[SocketNode] = []
+        asked: dict[SocketNode, SimpleQueue[Reply]] = {}
+        try:
+            while True:
+                patience_ms = pauses.patience_ms(now_ms(), len(self._seeds))
+                ask = partial(self._ask, timeout_ms=patience_ms)
+                if len(self._seeds) > 1:
+                    ask = partial(self._ask_beside, asked, patience_ms)
+                try:
+                    self._ask_for_ring(ask, seeds)
+                    self._find_region()
+                    return
+                except Unavailable as error:
+                    pause_ms = pauses.next_ms(now_ms(), error.retry_after_ms if isinstance(error, Overloaded) else 0)
+                    if not pause_ms:
+                        raise
+                    sleep(pause_ms / 1000)
+        finally:
+            for node in seeds:
+                node.close()
+
+    def _find_region(self) -> None:
+        """With several regions: find out which one is the client's. The housekeeping measures those that take long."""
+        began_ms = now_ms()
+        regions = self.router.regions
+        measured = regions.to_measure(int(began_ms * 1000))
+        answers: SimpleQueue[Reply] = SimpleQueue()
+        for node in measured:
+            work = partial(self._ask, node, commands.ping_command(), TLS_PATIENCE_MS)
+            Thread(target=lambda work=work: answers.put(work()), name="quorate-region", daemon=True).start()
+        with contextlib.suppress(Empty):
+            for _ in measured:
+                if not (wait_ms := regions.patience_ms(now_ms() - began_ms)):
+                    break
+                answers.get(timeout=wait_ms / 1000)
+        for node in measured:
+            if not node.measured:
+                node.doubt(began_ms)
+        self.router.settle()
+
+    def _ask_beside(
+        self, asked: dict[SocketNode, SimpleQueue[Reply]], patience_ms: float, node: SocketNode, command: Command
+    ) -> Reply:
+        """Ask on a thread that is left behind if it takes too long. Its answer is taken when `node` is asked again."""
+        answer = asked.pop(node, None)
+        began_ms = now_ms()
+        if answer is None:
+            answer = SimpleQueue()
+            work = partial(self._ask, node, command, TLS_PATIENCE_MS)
+            Thread(target=lambda: answer.put(work()), name="quorate-seed", daemon=True).start()
+        with contextlib.suppress(Empty):
+            return answer.get(timeout=patience_ms / 1000)
+        judges = self.introduction().first_login and node.heard_ms > began_ms
+        with contextlib.suppress(Empty):
+            return answer.get(timeout=max(LOGIN_PATIENCE_MS if judges else 0, 3 * node.distance_ms) / 1000)
+        asked[node] = answer
+        return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {patience_ms:.0f} ms")
+
+    def learn_ring(self, timeout_ms: float) -> None:
+        """Ask for the ring, each node for at most `timeout_ms`; raises `Unavailable` or `CallerError`."""
+        to_close: list[SocketNode] = []
+        try:
+            self._ask_for_ring(partial(self._ask, timeout_ms=timeout_ms), to_close)
+        finally:
+            for other in to_close:
+                other.close()
+
+    def _ask_for_ring(self, ask: Callable[[SocketNode, Command], Reply], to_close: list[SocketNode]) -> None:
+        steps = learn_ring(self.router, self._seeds, to_close)
+        with contextlib.suppress(StopIteration):
+            node, command = next(steps)
+            while not self.closed:
+                node, command = steps.send(ask(node, command))
+
+    def close(self) -> None:
+        self.closed = True
+        self._attention.put(None)
+        for node in self.router.everyone():
+            node.close()
+
+    def disown(self) -> None:
+        """This is a child of the process whose session it is: close what was inherited, and disturb nothing."""
+        for node in self.router.everyone():
+            node.disown()
+
+
+class SyncCalls:
+    """Runs commands on a cluster. Safe for threads and for processes that fork."""
+
+    def __init__(
+        self,
+        seeds: Sequence[str],
+        password: str | None,
+        timeout_ms: float,
+        tls: SSLContext | None = None,
+        region: str | None = None,
+    ) -> None:
+        self.timeout_ms = timeout_ms
+        self._seeds = seeds
+        self._password = password
+        self._tls = tls
+        self._session = Session(seeds, password, Router(SocketNode, region), tls)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(commands.NOT_PICKLED)
+
+    def start(self) -> None:
+        """Learn the ring from the first seed that tells it; raises `Unavailable` or `CallerError`."""
+        session = self._session
+        try:
+            session.connect(self.timeout_ms)
+        except BaseException:
+            session.close()
+            raise
+        session.call_keeper()
+
+    def close(self) -> None:
+        """Close everything. Calls that are under way on other threads end in their own time."""
+        self._own_session().close()
+
+    def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
+
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
+        """
+        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        session = self._session
+        if session.process != getpid():
+            session = self._own_session()
+        if session.closed:
+            raise CallerError("the client is closed; connect again")
+        session.budget.calls += 1
+        now = now_ms()
+        operation = Operation(session.router, session.budget, command, bucket, total_ms, now)
+        while True:
+            node, limit_ms = operation.next(now)
+            if node is None:
+                sleep(limit_ms / 1000)
+            else:
+                reply = node.exchange(command, limit_ms, session.introduction, operation.remaining_ms(now))
+                if command.accepts(reply):
+                    operation.succeeded(node)
+                    return reply
+                operation.failed(node, reply, limit_ms, now_ms())
+                session.call_keeper()
+            if session.closed:
+                raise operation.abandoned("the client was closed")
+            now = now_ms()
+
+    def _own_session(self) -> Session:
+        """The session of this process; a new one if it was forked since."""
+        session = self._session
+        if session.process != getpid():
+            inherited = session
+            commands.renew_operation_ids()
+            session = Session(self._seeds, self._password, inherited.router.renewed(), self._tls)
+            session.closed = inherited.closed
+            if not session.closed:
+                session.call_keeper()
+            self._session = session
+            inherited.disown()
+        return session
+
+
+def _keep_house(session: weakref.ref[Session], attention: SimpleQueue[None]) -> None:
+    wait_s = 0.0
+    while True:
+        with contextlib.suppress(Empty):
+            attention.get(timeout=wait_s)
+        there = session()
+        if there is None or there.closed:
+            return
+        wait_s = there.keep_house()
+        del there

@@ -1,0 +1,96 @@
+"""The queue of calls that an asynchronous client cannot send yet, because enough others are in flight.
+
+A program may start ten thousand calls in one turn of its event loop. Then neither the time that the loop takes to start
+them, nor the time that the others need, says anything about the cluster. So the time limit of a call begins when its
+turn comes. Until then it gives up only if no turn has come to any call for as long as its time limit, or after
+`CALL_WAITING_MAX_MS`.
+
+No timers here: the sweep over everything in flight calls `give_up` as well.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from math import inf
+from typing import Final
+
+from quorate.core.limits import CALL_WAITING_MAX_MS, CALLS_WAITING_MAX
+
+CLOSED: Final = "the client was closed"
+FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are waiting already"
+
+
+class Waiting:
+    """A call in the queue. Its `turn` gets "" when it may go on, else the reason why it never will."""
+
+    __slots__ = ("patience_ms", "since_ms", "turn", "until_ms")
+
+    def __init__(self, turn: asyncio.Future[str], since_ms: float, patience_ms: float, until_ms: float) -> None:
+        self.turn = turn
+        self.since_ms = since_ms
+        self.patience_ms = patience_ms
+        self.until_ms = until_ms
+
+    def gives_up_ms(self, moved_ms: float) -> float:
+        """When it gives up, if the queue has last moved at `moved_ms`."""
+        return min(self.until_ms, max(self.since_ms, moved_ms) + self.patience_ms)
+
+
+class CallQueue:
+    """First come, first served, but for retries: they go first, since their time is running. Times are monotonic."""
+
+    __slots__ = ("_look_at_ms", "calls", "moved_ms")
+
+    def __init__(self) -> None:
+        self.calls: deque[Waiting] = deque()
+        self.moved_ms = 0.0
+        """When the last call was let in, or the loop was too busy to let one in."""
+        self._look_at_ms = inf
+        """Nobody gives up before this moment."""
+
+    def join(self, turn: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
+        """Wait at the end of the queue or, for a `retry` that has no more than `patience_ms` left, at its beginning."""
+        if len(self.calls) >= CALLS_WAITING_MAX:
+            turn.set_result(FULL)
+            return
+        waiting = Waiting(turn, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
+        if retry:
+            self.calls.appendleft(waiting)
+        else:
+            self.calls.append(waiting)
+        self._look_at_ms = min(self._look_at_ms, waiting.gives_up_ms(self.moved_ms))
+
+    def let_in(self, room: int, now_ms: float) -> None:
+        """There is room for so many calls."""
+        while room > 0 and self.calls:
+            turn = self.calls.popleft().turn
+            if not turn.done():
+                turn.set_result("")
+                self.moved_ms = now_ms
+                room -= 1
+
+    def give_up(self, now_ms: float) -> None:
+        """Send away those who have waited long enough."""
+        if now_ms < self._look_at_ms:
+            return
+        left: deque[Waiting] = deque()
+        self._look_at_ms = inf
+        for waiting in self.calls:
+            gives_up_ms = waiting.gives_up_ms(self.moved_ms)
+            if waiting.turn.done():
+                continue  # It was cancelled.
+            if gives_up_ms > now_ms:
+                left.append(waiting)
+                self._look_at_ms = min(self._look_at_ms, gives_up_ms)
+            else:
+                waited_ms = now_ms - waiting.since_ms
+                waiting.turn.set_result(f"for {waited_ms:.0f} ms the client had no room for another call")
+        self.calls = left
+
+    def close(self) -> None:
+        """Send all away: the client is closed."""
+        while self.calls:
+            turn = self.calls.popleft().turn
+            if not turn.done():
+                turn.set_result(CLOSED)

@@ -1,0 +1,133 @@
+"""Opening a connection of the asynchronous client: to an address behind the node's name, and through the introduction.
+
+Here a node's distance is learned. What the kernel of its machine needs to accept a connection is the way there and
+back, whatever the node itself is doing. So if the answer to the introduction took much longer, the node stood still.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from math import inf
+from ssl import SSLContext
+from typing import Any, cast
+
+from quorate.client.connections.dns import Address, look_up, numeric, share_ms
+from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
+from quorate.client.wire.commands import ping_command
+from quorate.client.wire.protocol import AttemptFailure, FailureKind
+from quorate.core.limits import NODE_SILENT_AFTER_MS
+
+
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
+async def open_connection(
+    node: StreamNode, traffic: Traffic, introduction: Introduction, timeout_ms: float
+) -> AttemptFailure | None:
+    """Add a connection to `node` once it has answered the introduction well; a failure says why there is none."""
+    if (denial := node.recent_denial(now_ms())) is not None:
+        return denial
+    made: list[Connection] = []
+    ready = False
+    try:
+        async with asyncio.timeout(timeout_ms / 1000) as limit:
+            connection, way_ms = await _connect(node, traffic, introduction.tls, now_ms() + timeout_ms, made)
+            node.farther(way_ms, not node.connections)
+            needed_s = traffic.loop.time() + node.connect_ms(0) / 1000
+            limit.reschedule(max(limit.when() or 0, needed_s))
+            if introduction.first_login:
+                began_ms = now_ms()
+                reply = await connection.send(ping_command().head, timeout_ms, began_ms)
+                node.farther(now_ms() - began_ms, not node.connections)
+                if (objection := introduction.objection_to_ping(reply)) is not None:
+                    return objection
+            if (objection := await _introduce(connection, introduction, timeout_ms, way_ms)) is not None:
+                return objection
+            if connection not in traffic.connections:
+                return AttemptFailure(FailureKind.NOT_SENT, "the node closed the connection at once")
+        node.connections.append(connection)
+        node.measured = True
+        ready = True
+        return None
+    except TimeoutError:
+        return AttemptFailure(FailureKind.NOT_SENT, f"no connection within {timeout_ms:.0f} ms")
+    except (OSError, UnicodeError) as error:
+        return introduction.not_connected(error)
+    finally:
+        if not ready:
+            for unused in made:
+                unused.abort(FailureKind.NOT_SENT, "the connection could not be used")
+
+
+async def _introduce(
+    connection: Connection, introduction: Introduction, timeout_ms: float, way_ms: float
+) -> AttemptFailure | None:
+    """Go through the introduction; asks again if the answer took much longer than the way there and back."""
+    node = connection.node
+    took_ms = inf
+    for _ in range(2):
+        now = now_ms()
+        answers = [
+            connection.send(command.payload(timeout_ms, now), timeout_ms, now) for command in introduction.commands()
+        ]
+        objection = introduction.objection([await answer for answer in answers])
+        node.introduced(objection, now_ms())
+        if objection is not None:
+            return objection
+        took_ms = min(took_ms, now_ms() - now)
+        if took_ms < way_ms + NODE_SILENT_AFTER_MS:
+            break
+    if introduction.password is None:  # To judge one takes a node longer than the way.
+        node.farther(took_ms, not node.connections)
+    return None
+
+
+async def _connect(
+    node: StreamNode, traffic: Traffic, tls: SSLContext | None, deadline_ms: float, made: list[Connection]
+) -> tuple[Connection, float]:
+    """(a connection to one of the addresses behind the node's name, how long the way there and back has taken).
+
+    All connections that it tried are put into `made`.
+    """
+    loop = traffic.loop
+    addresses = numeric(node.host, node.port)
+    if not addresses:
+        answer: asyncio.Future[list[Address] | Exception] = loop.create_future()
+
+        def tell(found: list[Address] | Exception) -> None:
+            with suppress(RuntimeError):  # The loop was closed before the answer came.
+                loop.call_soon_threadsafe(_resolve, answer, found)
+
+        look_up(node.host, node.port, tell)
+        found = await answer
+        if isinstance(found, Exception):
+            raise found
+        addresses = found
+    for number, (family, address) in enumerate(addresses, 1):
+        connection = Connection(node, traffic)
+        made.append(connection)
+        connecting = socket.socket(family, socket.SOCK_STREAM)
+        try:
+            connecting.setblocking(False)
+            connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            async with asyncio.timeout(share_ms(deadline_ms - now_ms(), len(addresses) - number) / 1000):
+                began_ms = now_ms()
+                await loop.sock_connect(connecting, address)
+                way_ms = now_ms() - began_ms
+                await loop.create_connection(
+                    lambda: cast(asyncio.Protocol, made[-1]),
+                    sock=connecting,
+                    ssl=tls,
+                    server_hostname=node.host if tls is not None else None,
+                )
+                return connection, way_ms
+        except BaseException as error:
+            connecting.close()
+            if number == len(addresses) or not isinstance(error, OSError):
+                raise
+    raise OSError("the name has no address")

@@ -1,0 +1,350 @@
+"""Connections of the synchronous client: one request at a time on each, so nothing has to be kept apart by order.
+
+A call may be interrupted anywhere, by a signal handler that raises, and a process may be forked while
+other threads are anywhere. So there are no locks here, and nothing is counted up and down:
+- a connection is either in the queue of idle ones or belongs to one call. It returns to the queue only after the whole
+  reply has come, so a late reply is never taken for the next one's. If the call is interrupted, it is closed;
+- how many sockets there are is how many objects exist.
+
+`SocketNode` bounds the sockets of a node; a thread that finds none free waits. That does not count for the time limit
+of its call as long as the node answers others.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable
+from math import inf
+from queue import Empty, SimpleQueue
+from time import monotonic
+from typing import TYPE_CHECKING
+from weakref import WeakSet
+
+import hiredis
+
+from quorate.client.connections.dns import Address, look_up, numeric, share_ms
+from quorate.client.connections.handshake import Introduction
+from quorate.client.policy.routing import Node
+from quorate.client.wire.commands import ping_command
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, told_late
+from quorate.core.limits import (
+    CALL_WAITING_MAX_MS,
+    LOGIN_PATIENCE_MS,
+    NODE_SILENT_AFTER_MS,
+    REPLY_BYTES_MAX,
+    SOCKETS_PER_NODE_MAX,
+)
+
+if TYPE_CHECKING:
+    from ssl import SSLContext, SSLSocket
+
+_RECEIVE_BYTES = 65_536
+
+
+def now_ms() -> float:
+    """Monotonic milliseconds."""
+    return monotonic() * 1000.0
+
+
+class Connection:
+    """A blocking socket and its parser."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self.socket = connected
+        self._reader = hiredis.Reader()
+        self._poll = select.poll()
+        self._poll.register(connected, select.POLLIN | select.POLLERR | select.POLLHUP)
+        self._decrypted = getattr(connected, "pending", None)
+        """With TLS: how many bytes were received that the poll no longer shows."""
+
+    def usable(self) -> bool:
+        """Whether the node has kept the connection open; nothing may be waiting to be read.
+
+        Asked before each use: it costs a microsecond, and turns most outcomes that would be unknown, because a
+        node's restart had closed the connection, into certain ones.
+        """
+        return not self._poll.poll(0) and (self._decrypted is None or not self._decrypted())
+
+    def exchange(self, payload: bytes, timeout_ms: float) -> Reply:
+        """Send a command and receive its reply. After an `AttemptFailure` the connection must be closed."""
+        return self.exchange_all(payload, 1, timeout_ms)[-1]
+
+    def exchange_all(self, payload: bytes, count: int, timeout_ms: float) -> list[Reply]:
+        """Send `count` commands in one piece and receive their replies.
+
+        If the last item is an `AttemptFailure`, some replies did not come, or more than these came; the connection
+        must be closed.
+        """
+        deadline_ms = now_ms() + timeout_ms
+        replies: list[Reply] = []
+        try:
+            self.socket.settimeout(timeout_ms / 1000)
+            self.socket.sendall(payload)
+            while len(replies) < count:
+                replies.append(self._receive(deadline_ms))
+            if self._reader.has_data():
+                raise hiredis.ProtocolError("more came than the reply that was asked for")
+        except TimeoutError:
+            replies.append(AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {timeout_ms:.0f} ms"))
+        except OSError as error:
+            replies.append(AttemptFailure(FailureKind.LOST, f"the connection was lost ({error.strerror or error})"))
+        except (hiredis.ProtocolError, MemoryError) as error:
+            message = f"the node does not speak RESP as it should: {error}"
+            replies.append(AttemptFailure(FailureKind.MALFORMED, message))
+        return replies
+
+    def _receive(self, deadline_ms: float) -> Reply:
+        """The next reply; raises `OSError` or `hiredis.ProtocolError` if there is to be none."""
+        received = 0
+        while (reply := self._reader.gets()) is False:
+            remaining_ms = deadline_ms - now_ms()
+            if remaining_ms <= 0:
+                raise TimeoutError
+            self.socket.settimeout(remaining_ms / 1000)
+            data = self.socket.recv(_RECEIVE_BYTES)
+            if not data:
+                raise ConnectionResetError("closed by the node")
+            self._reader.feed(data)
+            received += len(data)
+            if received > REPLY_BYTES_MAX:
+                raise hiredis.ProtocolError(f"a reply of more than {REPLY_BYTES_MAX} bytes")
+        return reply
+
+
+class SocketNode(Node):
+    """A node and the connections to it. Safe for threads."""
+
+    __slots__ = ("_closed", "_idle", "_sockets", "_unfinished", "_way_ms", "heard_ms")
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        self._idle: SimpleQueue[Connection | None] = SimpleQueue()
+        """None: a connection was closed, so another may be opened."""
+        self._sockets: WeakSet[socket.socket] = WeakSet()
+        """All that are open, idle or not."""
+        self._unfinished: SimpleQueue[SSLSocket] = SimpleQueue()
+        """Connected, and in the midst of the TLS handshake."""
+        self._closed = False
+        self._way_ms = 0.0
+        """How long the kernel of the node's machine took to accept a connection: the way there and back, whatever the
+        node itself was doing."""
+        self.heard_ms = 0.0
+        """When the last reply came."""
+
+    def exchange(
+        self, command: Command, attempt_ms: float, introduce: Callable[[], Introduction], remaining_ms: float = 0.0
+    ) -> Reply:
+        """One attempt at this node: a reply, or an `AttemptFailure`. `introduce` is asked if it has to connect.
+
+        Connecting to a node that is far away may take more than `attempt_ms`, up to `remaining_ms` in all.
+        """
+        asked_ms = now_ms()
+        try:
+            idle = self._idle_connection(asked_ms + attempt_ms)
+        except Empty:
+            self._note_wait(command, asked_ms)
+            return AttemptFailure(FailureKind.NO_ROOM, f"all {SOCKETS_PER_NODE_MAX} connections were in use")
+        self._note_wait(command, asked_ms)
+        started_ms = now_ms()
+        deadline_ms = started_ms + attempt_ms
+        if idle is None:
+            introduction = introduce()
+            last_ms = max(deadline_ms, started_ms + remaining_ms)
+            connection = self._open(started_ms + self.connect_ms(attempt_ms), last_ms, introduction)
+            started_ms = now_ms()
+            if introduction.first_login:
+                deadline_ms = started_ms + attempt_ms
+            else:
+                deadline_ms = max(deadline_ms, min(last_ms, started_ms + 2 * self.distance_ms))
+        else:
+            connection = idle
+        if isinstance(connection, AttemptFailure):
+            return connection
+        self._count()
+        now = now_ms()
+        remaining_ms = deadline_ms - now
+        if remaining_ms <= 0:
+            self._put_back(connection)
+            return AttemptFailure(FailureKind.NOT_SENT, f"{attempt_ms:.0f} ms had passed once it was connected")
+        try:
+            reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
+        except BaseException:
+            self._drop(connection.socket)
+            raise
+        if isinstance(reply, AttemptFailure) or told_late(reply):
+            self._drop(connection.socket)
+        else:
+            self.heard_ms = now_ms()
+            self.observe(self.heard_ms - started_ms)
+            self._put_back(connection)
+        return reply
+
+    def _note_wait(self, command: Command, since_ms: float) -> None:
+        """The time that a call waits for a connection does not count if the node has answered others meanwhile."""
+        if self.heard_ms > since_ms and command.waited_ms < CALL_WAITING_MAX_MS:
+            command.waited_ms += now_ms() - since_ms
+
+    def close(self) -> None:
+        """Close the idle connections; those in use close when they come back."""
+        self._closed = True
+        while not self._idle.empty():
+            connection = self._idle.get()
+            if connection is not None:
+                self._drop(connection.socket)
+        while not self._unfinished.empty():
+            self._drop(self._unfinished.get())
+
+    def disown(self) -> None:
+        """Close what a forked child has inherited. The connections stay open, for the parent has them, too."""
+        for inherited in list(self._sockets):
+            inherited.close()
+
+    def _count(self) -> None:
+        self.in_flight = max(0, len(self._sockets) - self._idle.qsize())
+
+    def _put_back(self, connection: Connection) -> None:
+        if self._closed:
+            self._drop(connection.socket)
+        else:
+            self._idle.put(connection)
+            self._count()
+
+    def _drop(self, ended: socket.socket) -> None:
+        ended.close()
+        self._sockets.discard(ended)
+        self._idle.put(None)
+        self._count()
+
+    def _idle_connection(self, deadline_ms: float) -> Connection | None:
+        """A connection that can be used; None if there is none and another may be opened.
+
+        Raises `Empty` if all were in use until the deadline.
+        """
+        while True:
+            try:
+                connection = self._idle.get_nowait()
+            except Empty:
+                if len(self._sockets) < SOCKETS_PER_NODE_MAX or not self._unfinished.empty():
+                    return None
+                connection = self._idle.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
+            if connection is not None:
+                if connection.usable():
+                    return connection
+                self._drop(connection.socket)
+
+    def _open(self, deadline_ms: float, last_ms: float, introduction: Introduction) -> Connection | AttemptFailure:
+        """A connection whose node has answered the introduction well.
+
+        If the node turns out to be far away, it has more time than until `deadline_ms`, but none after `last_ms`.
+        """
+        deadline_ms = min(deadline_ms, last_ms)
+        if (denial := self.recent_denial(now_ms())) is not None:
+            self._idle.put(None)  # Another thread may wait for the place that this one did not take.
+            return denial
+        try:
+            tls = introduction.tls
+            connected = self._connect(deadline_ms) if tls is None else self._encrypt(deadline_ms, tls)
+        except (TimeoutError, Empty):
+            return AttemptFailure(FailureKind.NOT_SENT, "no connection in time")
+        except (OSError, UnicodeError) as error:
+            return introduction.not_connected(error)
+        connection = Connection(connected)
+        deadline_ms = max(deadline_ms, min(last_ms, now_ms() + 2 * self.distance_ms))
+        try:
+            objection = self._introduce(connection, introduction, deadline_ms)
+        except BaseException:
+            self._drop(connected)
+            raise
+        if objection is not None:
+            self._drop(connected)
+            return objection
+        self.measured = True
+        return connection
+
+    def _introduce(
+        self, connection: Connection, introduction: Introduction, deadline_ms: float
+    ) -> AttemptFailure | None:
+        """Go through the introduction; asks again if the answer took much longer than the way there and back."""
+        commands = introduction.commands()
+        if introduction.first_login:
+            now = now_ms()
+            reply = connection.exchange(ping_command().head, max(1.0, deadline_ms - now))
+            if (objection := introduction.objection_to_ping(reply)) is not None:
+                return objection
+            self.heard_ms = now_ms()
+            self.farther(self.heard_ms - now, len(self._sockets) == 1)
+            deadline_ms = self.heard_ms + LOGIN_PATIENCE_MS
+        took_ms = inf
+        for _ in range(2):
+            now = now_ms()
+            remaining_ms = max(1.0, deadline_ms - now)
+            payload = b"".join(command.payload(remaining_ms, now) for command in commands)
+            objection = introduction.objection(connection.exchange_all(payload, len(commands), remaining_ms))
+            self.introduced(objection, now_ms())
+            if objection is not None:
+                return objection
+            took_ms = min(took_ms, now_ms() - now)
+            if took_ms < self._way_ms + NODE_SILENT_AFTER_MS:
+                break
+        if introduction.password is None:  # To judge one takes a node longer than the way.
+            self.farther(took_ms, len(self._sockets) == 1)
+        return None
+
+    def _encrypt(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
+        """A connected socket with TLS.
+
+        A handshake that takes too long is completed by the next call. If each began its own, an overloaded node would
+        never complete one.
+        """
+        encrypted: SSLSocket
+        while True:
+            try:
+                begun = self._unfinished.get_nowait()
+            except Empty:
+                begun = None
+            if begun is None:
+                plain = self._connect(deadline_ms)
+                encrypted = tls.wrap_socket(plain, server_hostname=self.host, do_handshake_on_connect=False)
+                self._sockets.add(encrypted)
+            else:
+                encrypted = begun
+            try:
+                encrypted.settimeout(max(1.0, deadline_ms - now_ms()) / 1000)
+                encrypted.do_handshake()
+                return encrypted
+            except TimeoutError:
+                self._unfinished.put(encrypted)
+                self._idle.put(None)
+                raise
+            except BaseException as error:
+                self._drop(encrypted)
+                if begun is None or not isinstance(error, OSError):  # The node may have closed an old one.
+                    raise
+
+    def _connect(self, deadline_ms: float) -> socket.socket:
+        """A socket that is connected to one of the addresses behind the node's name."""
+        addresses = numeric(self.host, self.port)
+        if not addresses:
+            answers: SimpleQueue[list[Address] | Exception] = SimpleQueue()
+            look_up(self.host, self.port, answers.put)
+            found = answers.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
+            if isinstance(found, Exception):
+                raise found
+            addresses = found
+        for number, (family, address) in enumerate(addresses, 1):
+            connecting = socket.socket(family, socket.SOCK_STREAM)
+            self._sockets.add(connecting)
+            try:
+                began_ms = now_ms()
+                connecting.settimeout(max(1.0, share_ms(deadline_ms - began_ms, len(addresses) - number)) / 1000)
+                connecting.connect(address)
+                self._way_ms = now_ms() - began_ms
+                self.farther(self._way_ms, len(self._sockets) == 1)
+                connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return connecting
+            except BaseException as error:
+                self._drop(connecting)
+                if number == len(addresses) or not isinstance(error, OSError):
+                    raise
+        raise OSError("the name has no address")

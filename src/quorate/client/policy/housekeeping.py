@@ -1,0 +1,148 @@
+"""Housekeeping: learning the ring, and when to do what beside the calls. No IO: the shells send what is yielded here.
+
+The ring comes from whichever node answers first: known members before the seeds, those in doubt last, and so that in
+the long run every member is asked, for one that is cut off from the others knows of no newer ring. If all known members
+are gone, the seeds are asked again. A known member is asked for a newer ring only; a seed that is no member has to show
+its ring, so that a node of another cluster that now lives at a seed's address is found out. It is the
+gateway until a member answers (`routing`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from quorate.client.policy.routing import NodeT, Router
+from quorate.client.wire.commands import buckets_command, ring_command, ring_of_reply
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
+from quorate.client.wire.ring_reply import Placement
+from quorate.core.errors import CallerError, Overloaded, PeerError, Unavailable
+from quorate.core.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
+
+_REFRESH_INTERVAL_MIN_MS: Final = 500
+"""Between two questions for the ring, however many failures ask for it."""
+_FADE_CHECK_INTERVAL_MS: Final = 1_000
+_NOT_QUORATE = re.compile("unknown command", re.IGNORECASE)
+
+
+class Timetable:
+    """When the next ring poll, probe or fading is due. Times are monotonic milliseconds."""
+
+    def __init__(self, now_ms: float) -> None:
+        self._polled_ms = now_ms
+
+    def wait_ms(self, router: Router[NodeT], now_ms: float) -> float:
+        """How long there is nothing to do, unless a failure happens."""
+        due = [self._polled_ms + RING_POLL_INTERVAL_MS, now_ms + _FADE_CHECK_INTERVAL_MS]
+        if router.ring_wanted and not router.denied_everywhere():
+            due.append(self._polled_ms + _REFRESH_INTERVAL_MIN_MS)
+        probe_ms = router.next_probe_ms()
+        if probe_ms is not None:
+            due.append(probe_ms)
+        return max(RECONNECT_DELAY_MIN_MS / 2, min(due) - now_ms)
+
+    def poll_is_due(self, router: Router[NodeT], now_ms: float) -> bool:
+        """Whether to ask for the ring now; if so, the next poll is counted from now."""
+        wanted = router.ring_wanted and not router.denied_everywhere()
+        interval_ms = _REFRESH_INTERVAL_MIN_MS if wanted else RING_POLL_INTERVAL_MS
+        if now_ms - self._polled_ms < interval_ms:
+            return False
+        self._polled_ms = now_ms
+        router.ring_wanted = False
+        return True
+
+
+def learn_ring(
+    router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]
+) -> Generator[tuple[NodeT, Command], Reply, None]:
+    """Yields (node, command) to send, wants the reply back, and installs the first ring that it gets.
+
+    Whatever happens, the nodes in `to_close` are of no more use afterwards, except to another call of this function,
+    which asks the same seeds over the same connections. If no node tells a ring, it raises
+    `CallerError` if all refuse the password, `Overloaded` if one says when to ask again, and else `Unavailable`, or
+    `CallerError` if one refuses the password or none is a Quorate node. The last two name each node with its reason.
+    """
+    reasons: list[str] = []
+    may_pass = False
+    denial = overload = None
+    denials = 0
+    for node in _sources(router, seeds, to_close):
+        stranger = node in to_close
+        known = router.ring.version if router.ring is not None and not stranger else None
+        command = ring_command(known)
+        reply = yield node, command
+        if reply is None and known is not None:
+            to_close += router.use_gateway(node if node is router.gateway else None)
+            return
+        if reply is None or not command.accepts(reply):
+            failure = failure_of(command, reply)
+            may_pass = may_pass or failure.kind not in (FailureKind.REFUSED, FailureKind.MALFORMED)
+            if failure.kind is FailureKind.DENIED:
+                denial, denials = failure, denials + 1
+            overload = failure if failure.kind is FailureKind.OVERLOADED else overload
+            reasons.append(f"{node.address}: {_in_words(failure)}")
+            continue
+        try:
+            ring, default_n, defaults = ring_of_reply(reply)
+            departed = router.install(ring, node, default_n, defaults)
+        except (PeerError, CallerError) as error:
+            may_pass = True
+            reasons.append(f"{node.address}: {error}")
+            continue
+        to_close[:] = departed + [other for other in to_close if other is not node]
+        outside = (stranger or node is router.gateway) and node not in router.nodes.values()
+        to_close += router.use_gateway(node if outside else None)
+        answer = yield node, buckets_command()
+        if buckets_command().accepts(answer):
+            router.set_buckets(replicas_of_buckets(answer), placement_of_buckets(answer) if ring.further else None)
+        return
+    if denial is not None and denials == len(reasons):
+        raise CallerError(denial.message)
+    if overload is not None:
+        raise Overloaded(f"{overload.message}; ask again in {overload.retry_after_ms} ms", overload.retry_after_ms)
+    kind = Unavailable if may_pass and denial is None else CallerError
+    raise kind(f"no node told the ring: {'; '.join(reasons)}")
+
+
+def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
+    """Members without doubt, the gateway, other seeds (these are put into `to_close`), and members in doubt."""
+    nodes = list(router.nodes.values())
+    first = router.ring_questions % max(1, len(nodes))
+    router.ring_questions += 1
+    nodes = nodes[first:] + nodes[:first]
+    gateway = [] if router.gateway is None else [router.gateway]
+    known = {*router.nodes, *(node.address for node in gateway)}
+    asked_before = {node.address: node for node in to_close}
+    strangers = [asked_before.get(address) or router.make_node(address) for address in seeds if address not in known]
+    to_close[:] = [*(node for node in to_close if node not in strangers), *strangers]
+    healthy = [node for node in nodes if not node.in_doubt]
+    return healthy + gateway + strangers + [node for node in nodes if node.in_doubt]
+
+
+def _in_words(failure: AttemptFailure) -> str:
+    if failure.kind is FailureKind.MALFORMED or _NOT_QUORATE.search(failure.message):
+        return f"this is not the client port of a Quorate node ({failure.message})"
+    return failure.message
+
+
+def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
+    """The same of what decides which regions keep a bucket."""
+    try:
+        rows = msgspec.json.decode(reply, type=dict[str, Placement])
+    except (TypeError, msgspec.DecodeError):
+        return {}
+    return {name.encode(): placement for name, placement in rows.items()}
+
+
+def replicas_of_buckets(reply: Reply) -> dict[bytes, int]:
+    """Bucket → n from a reply to KV.BUCKETS. A reply without is no error: it only costs a forward."""
+    try:
+        document: Any = msgspec.json.decode(reply)
+        rows = document.get("buckets", document)
+        found = {name.encode(): row["n"] for name, row in rows.items() if isinstance(row, dict) and "n" in row}
+    except (TypeError, AttributeError, msgspec.DecodeError):
+        return {}
+    return {name: n for name, n in found.items() if isinstance(n, int) and 1 <= n <= REPLICAS_MAX}

@@ -1,0 +1,157 @@
+"""Regions as a client sees them: which one it belongs to, and how far away the others are.
+
+A client belongs to the region that its program names, or else to the nearest. Its requests go to the replicas there. If
+none of them answers, they go to nodes of the other regions, the nearest first, until the own region answers probes
+again. So writes of one client seldom take turns between regions, where the later one could arrive first.
+
+To know the distances, a client connects to two nodes of each region. Which two differs between clients, so that those
+of a region that has failed do not all go to the same nodes of the next. The client stays where it is unless another
+region turns out to be much nearer, as when its own one was down at first.
+
+All of this is for clusters with several regions. Elsewhere the only region is everybody's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.client.wire.protocol import Command, Safety
+from quorate.client.wire.ring_reply import Placement
+from quorate.core.buckets import BucketProperties
+from quorate.core.errors import CallerError
+from quorate.core.limits import NODE_SILENT_AFTER_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
+from quorate.core.ring.regions import TOGETHER, bits_of
+
+if TYPE_CHECKING:
+    from quorate.client.policy.routing import Node
+
+NodeT = TypeVar("NodeT", bound="Node")
+_MEASURED_PER_REGION: Final = 2
+_MUCH_NEARER: Final = 0.5
+_NEARER_MS: Final = 2
+"""Of regions in one place, as in a trial on one machine, none is the nearest: a client stays with its seeds."""
+_TRIPS: Final = 3
+"""Round trips until a node that is not connected has answered."""
+_FARTHEST_MS: Final = 300.0
+"""So far away is a region presumed to be while its distance is not known."""
+_BITS_SHIFT: Final = 8
+
+
+class Regions(Generic[NodeT]):
+    """The regions of the ring, and the own one among them."""
+
+    def __init__(self, wanted: str | None = None) -> None:
+        self.wanted = wanted
+        """The program says that the client belongs there."""
+        self.own = wanted or ""
+        self.nodes: Mapping[str, Sequence[NodeT]] = {"": ()}
+        """By region."""
+        self.next_ms = 0.0
+        """Distance of the nearest other region; 0: there is none, or it is not known."""
+        self.farthest_ms = 0.0
+
+    def distance_ms(self, region: str) -> float:
+        """How far away a region is; infinite: none of its nodes was ever connected."""
+        return min((node.distance_ms for node in self.nodes[region] if node.measured), default=inf)
+
+    def settle(self) -> None:
+        """Choose the own region, and rank the others, by what is known of their distances."""
+        if len(self.nodes) == 1:
+            (self.own,) = self.nodes
+            self.next_ms = self.farthest_ms = 0.0
+            for node in self.nodes[self.own]:
+                node.abroad = 0
+            return
+        distances = {region: self.distance_ms(region) for region in self.nodes}
+        nearest = min(distances, key=distances.__getitem__)
+        if self.wanted is not None and self.wanted in distances:
+            self.own = self.wanted
+        elif self.own not in distances or distances[nearest] < distances[self.own] * _MUCH_NEARER - _NEARER_MS:
+            self.own = nearest
+        others = sorted((region for region in distances if region != self.own), key=distances.__getitem__)
+        for rank, region in enumerate([self.own, *others]):
+            for node in self.nodes[region]:
+                node.abroad = rank
+                if not node.measured and distances[region] < inf:
+                    node.presume(distances[region])
+        known_ms = [distances[region] for region in others if distances[region] < inf]
+        self.next_ms = min(known_ms, default=0.0)
+        self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _FARTHEST_MS])
+
+    def to_measure(self, number: int) -> list[NodeT]:
+        """Two nodes of each region of which the distance is not known, beginning with some `number`.
+
+        Raises `CallerError` if the client is to belong to a region that there is not.
+        """
+        if self.wanted is not None and self.wanted not in self.nodes:
+            known = ", ".join(sorted(filter(None, self.nodes))) or "none"
+            raise CallerError(f"no node is in region '{self.wanted}'. The cluster has these regions: {known}")
+        if len(self.nodes) == 1:
+            return []
+        found: list[NodeT] = []
+        for region, nodes in self.nodes.items():
+            if nodes and self.distance_ms(region) == inf:
+                first = number % len(nodes)
+                found += [*nodes[first:], *nodes[:first]][:_MEASURED_PER_REGION]
+        return found
+
+    def patience_ms(self, passed_ms: float) -> float:
+        """How much longer to wait for answers of nodes that are being measured; 0: the own region is known.
+
+        A region that has not answered within the time that the nearest one would need is no nearer.
+        """
+        if self.wanted is not None:
+            return 0.0 if self.distance_ms(self.wanted) < inf else max(0.0, TLS_PATIENCE_MS - passed_ms)
+        nearest_ms = min(map(self.distance_ms, self.nodes))
+        limit_ms = PROBE_TIMEOUT_MS if nearest_ms == inf else _TRIPS * nearest_ms + NODE_SILENT_AFTER_MS
+        return max(0.0, limit_ms - passed_ms)
+
+
+class Schemes:
+    """Of each bucket how many replicas its keys have and in which regions, as one number. `default`: of all others."""
+
+    def __init__(
+        self,
+        of_bucket: Mapping[bytes, int],
+        default_n: int,
+        placement: Mapping[bytes, Placement],
+        defaults: Placement,
+        regions: Sequence[str],
+    ) -> None:
+        self.of_bucket = of_bucket
+        self.default = default_n
+        self._trips: dict[bytes, int] = {}
+        """Round trips between regions that a write of the bucket takes."""
+        self._default_trips = 0
+        if len(regions) > 1:
+            bits = _bits(defaults, regions)
+            self.default = default_n | bits << _BITS_SHIFT
+            self._default_trips = _trips(defaults, bits)
+            found = {name: _bits(one, regions) for name, one in placement.items()}
+            self.of_bucket = {name: n | found.get(name, 0) << _BITS_SHIFT for name, n in of_bucket.items()}
+            self._trips = {name: _trips(placement[name], its_bits) for name, its_bits in found.items()}
+
+    def trips(self, bucket: bytes, command: Command) -> int:
+        """How many round trips between regions the node waits for that is sent `command`."""
+        if not command.timed:  # Members decide on changes of buckets.
+            return int(command.safety is Safety.ONCE)
+        trips = self._trips.get(bucket, self._default_trips)
+        return 0 if trips == 1 and command.safety is Safety.READ else trips
+
+
+def replicas_and_regions(scheme: int) -> tuple[int, int]:
+    """(n, the bits of the regions) in the number that `Schemes` gives a bucket."""
+    return scheme % (1 << _BITS_SHIFT), scheme >> _BITS_SHIFT
+
+
+def _bits(placement: Placement, regions: Sequence[str]) -> int:
+    properties = BucketProperties(conflicts="none" if placement.conflicts == "none" else "siblings")
+    return bits_of(replace(properties, regions=placement.regions), regions)
+
+
+def _trips(placement: Placement, bits: int) -> int:
+    return 2 if bits & TOGETHER else int(placement.every_region)

@@ -1,0 +1,230 @@
+"""Operations: what happens after an attempt failed. The only copy of the retry policy; it does no IO and has no clock.
+
+A shell runs an operation like this, each in its own style:
+
+    operation = Operation(router, budget, command, bucket, timeout_ms, now)
+    while True:
+        node, limit_ms = operation.next(now)          # raises the operation's outcome when its time is over
+        if node is None: … wait for limit_ms …; continue
+        reply = … send to node, wait for at most limit_ms …
+        if command.accepts(reply): operation.succeeded(node); return reply
+        operation.failed(node, reply, limit_ms, now)  # raises the outcome of what no node would answer otherwise
+
+The asynchronous shell makes the first attempt without an `Operation`, and constructs one only when that failed.
+
+The policy:
+- a call goes on until its deadline, in rounds: some nodes one after the other, then a pause, each longer than the one
+  before. So a node that restarts, or a cluster that is away for a second, costs time and no error. What
+  cannot pass, such as wrong arguments or a password that all nodes refuse, ends a call at once;
+- reads are retried on any node. Writes carry an operation id, and a retry has the same id: if both attempts were done,
+  readers see one write. A write without one is retried only if it was certainly not done;
+- an overloaded node is taken at its word: nothing is retried before `retry_after_ms`;
+- retries spend tokens, of which each call earns a tenth, and which a retry that succeeds gives back. Without a token a
+  call waits: a broken cluster is not asked ever more, and a healed one serves all who waited;
+- the outcome is true: once any attempt of a write may have been done, no later answer turns the
+  outcome back into "not done". Such an operation ends as done or as `OutcomeUnknown`, and so do those that repeat its
+  command (`OutcomeUnknown.retry`).
+"""
+
+from __future__ import annotations
+
+from typing import Final, Generic
+
+from quorate.client.policy.pauses import Pauses
+from quorate.client.policy.routing import NodeT, Router
+from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Reply, Safety, failure_of
+from quorate.core.errors import (
+    CallerError,
+    Forbidden,
+    OutcomeUnknown,
+    Overloaded,
+    QuorateError,
+    Unavailable,
+    WrongType,
+)
+from quorate.core.limits import (
+    ATTEMPTS_PER_ROUND_MAX,
+    RETRY_TOKENS_MAX,
+    RETRY_TOKENS_PER_CALL,
+    RETRY_TOKENS_PER_S,
+)
+
+_REASONS_SHOWN: Final = 12
+"""In the message of an error."""
+
+
+class RetryBudget:
+    """Tokens for retries: a burst of `RETRY_TOKENS_MAX`, in the long run a tenth of the calls, and a trickle for those
+    who all wait."""
+
+    __slots__ = ("_calls_seen", "_earned_ms", "_tokens", "calls")
+
+    def __init__(self) -> None:
+        self._tokens = float(RETRY_TOKENS_MAX)
+        self._calls_seen = 0
+        self._earned_ms = 0.0
+        self.calls = 0
+        """Calls made so far; the shells count them here, for nothing cheaper exists on the fast path."""
+
+    def spend(self, now_ms: float) -> bool:
+        """Take a token for a retry; False if there is none."""
+        earned = (self.calls - self._calls_seen) * RETRY_TOKENS_PER_CALL
+        earned += (now_ms - self._earned_ms) / 1000 * RETRY_TOKENS_PER_S
+        self._calls_seen = self.calls
+        self._earned_ms = now_ms
+        self._tokens = min(RETRY_TOKENS_MAX, self._tokens + earned)
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True
+
+    def give_back(self, tokens: int) -> None:
+        self._tokens += tokens
+
+
+class Operation(Generic[NodeT]):
+    """One call, from its first attempt to its outcome."""
+
+    __slots__ = (
+        "_attempts",
+        "_bucket",
+        "_budget",
+        "_command",
+        "_failure",
+        "_owes",
+        "_pauses",
+        "_reasons",
+        "_rests",
+        "_router",
+        "_spent",
+        "_timeout_ms",
+        "_tried",
+        "_waited_ms",
+    )
+
+    def __init__(
+        self,
+        router: Router[NodeT],
+        budget: RetryBudget,
+        command: Command,
+        bucket: bytes,
+        timeout_ms: float,
+        started_ms: float,
+    ) -> None:
+        self._router = router
+        self._budget = budget
+        self._command = command
+        self._bucket = bucket
+        self._timeout_ms = timeout_ms
+        self._pauses = Pauses(started_ms + timeout_ms)
+        self._waited_ms = command.waited_ms
+        """So much of `command.waited_ms` is in the deadline."""
+        self._attempts = 0
+        self._owes = False
+        """The next attempt costs a token."""
+        self._spent = 0
+        self._failure: AttemptFailure | None = None
+        """The last one."""
+        self._rests = False
+        """An overloaded node has said when to ask again, and that pause has not begun."""
+        self._tried: list[NodeT] = []
+        """In this round."""
+        self._reasons: dict[tuple[str, FailureKind], str] = {}
+        """Of each node, and the latest of each kind."""
+
+    def next(self, now_ms: float) -> tuple[NodeT | None, float]:
+        """(node to ask, milliseconds to wait for it), or (None, milliseconds to wait before this is called again).
+
+        Raises the operation's outcome if its time is over: `Unavailable`, `Overloaded` or `OutcomeUnknown`.
+        """
+        self._pauses.deadline_ms += self._command.waited_ms - self._waited_ms
+        self._waited_ms = self._command.waited_ms
+        remaining_ms = self._pauses.deadline_ms - now_ms
+        if self._rests and self._failure is not None:
+            self._rests = False
+            if self._failure.retry_after_ms >= remaining_ms:
+                raise self._ending()
+            return None, max(1, self._failure.retry_after_ms)
+        if self._owes and self._budget.spend(now_ms):
+            self._owes = False
+            self._spent += 1
+        node = None
+        if not self._owes and len(self._tried) < ATTEMPTS_PER_ROUND_MAX:
+            node = self._router.choose(self._bucket, self._command, self._tried)
+        if remaining_ms <= 0:
+            raise self._ending()
+        if node is not None:
+            far_ms = self._router.far_ms(self._bucket, self._command)
+            limit_ms = self._router.attempt_ms(
+                node, self._command, self._timeout_ms, remaining_ms, self._attempts, far_ms
+            )
+            return node, limit_ms
+        pause_ms = self._pauses.next_ms(now_ms)
+        if not pause_ms:
+            raise self._ending()
+        self._tried.clear()
+        return None, pause_ms
+
+    def remaining_ms(self, now_ms: float) -> float:
+        """Until the deadline."""
+        return self._pauses.deadline_ms - now_ms
+
+    def succeeded(self, node: NodeT) -> None:
+        """The last attempt, at `node`, was answered well."""
+        if node.failures:
+            node.worked()
+        if self._spent:
+            self._budget.give_back(self._spent)
+
+    def failed(self, node: NodeT, reply: Reply, attempt_ms: float, now_ms: float) -> None:
+        """The attempt at `node` gave `reply`.
+
+        Raises the operation's outcome if there must be no other attempt: `CallerError` or `OutcomeUnknown`.
+        """
+        failure = failure_of(self._command, reply)
+        if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
+            return  # Others get their replies, so its turn will come.
+        self._attempts += 1
+        self._tried.append(node)
+        self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
+        self._failure = failure
+        if failure.kind in (FailureKind.REFUSED, FailureKind.WRONG_TYPE, FailureKind.FORBIDDEN):
+            raise self._ending()
+        self._router.failed(node, failure, attempt_ms, now_ms)
+        if failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
+            raise self._ending()
+        if failure.kind in MAY_BE_DONE and self._command.safety is not Safety.READ:
+            self._command.may_be_done = True
+            if self._command.safety is not Safety.REPLAYABLE:
+                raise self._ending()
+        self._owes = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
+        self._rests = failure.kind is FailureKind.OVERLOADED
+
+    def abandoned(self, reason: str) -> QuorateError:
+        """The error to raise if there is to be no other attempt because of something the policy does not know."""
+        self._reasons["", FailureKind.NOT_SENT] = reason
+        return self._ending()
+
+    def _ending(self) -> QuorateError:
+        """The error that is true, whatever the last failure says of the last attempt alone."""
+        verb, failure = self._command.verb, self._failure
+        reasons = list(self._reasons.values())
+        trail = "; ".join(reasons[:_REASONS_SHOWN]) or "no node is known by an address that a client could use"
+        if len(reasons) > _REASONS_SHOWN:
+            trail += f"; and {len(reasons) - _REASONS_SHOWN} more"
+        if self._command.may_be_done:
+            once = self._command.safety is Safety.ONCE
+            advice = "look before you repeat it" if once else "retry() of this error repeats it safely"
+            return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
+        if failure is not None and failure.kind is FailureKind.REFUSED:
+            return CallerError(failure.message)
+        if failure is not None and failure.kind is FailureKind.WRONG_TYPE:
+            return WrongType(failure.message)
+        if failure is not None and failure.kind is FailureKind.FORBIDDEN:
+            return Forbidden(failure.message)
+        if failure is not None and failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
+            return CallerError(failure.message)
+        if failure is not None and failure.kind is FailureKind.OVERLOADED:
+            message = f"{verb} was not done: {trail}; ask again in {failure.retry_after_ms} ms"
+            return Overloaded(message, failure.retry_after_ms)
+        return Unavailable(f"{verb} was not done within {self._timeout_ms:.0f} ms: {trail}")

@@ -1,0 +1,499 @@
+"""Routing: which node gets the next attempt.
+
+The client walks the same preference lists as the nodes do, so a request goes straight to a replica, which coordinates
+it (DeCandia et al., SOSP 2007, §6.4). Among the replicas the one with the lowest score wins, and
+score = (observed latency + present silence) × (requests in flight + `_BALANCE`): latency finds the slow node, the count
+of requests in flight keeps a herd from running after a figure that is one round trip old.
+
+Three separate judgements, because three different things go wrong:
+- a node that owes replies and says nothing is *silent*: latency is learned from replies, so that of a node that was
+  stopped would stay good until the first attempt is given up, 125 ms and hundreds of requests later. The silence is
+  part of the score for as long as it lasts, and gone with the first reply. All scores rise if all are silent, so a
+  cluster that is late as a whole, or a client that stood still itself, changes nothing. Only the asynchronous shell
+  tells it: threads of the synchronous one, with one request each, would all have asked before it is known;
+- a node that refuses, drops or does not answer is *in doubt*: it gets no requests until a probe (PING, with backoff)
+  is answered. If nobody is free of doubt, the doubted are asked all the same;
+- a node that answers slowly, or only with errors, keeps its figure until the figure fades: an unused node's latency
+  halves about once a second, until it is worth one try. No fixed share of requests is spent on exploring, because
+  a share of 1% is a p99.
+
+Time limits follow the *distance* of a node, which is the least that any of its replies has taken: 150 ms of cable away,
+a node that answers after 300 ms is a fast one. If the distance is large (`FAR_MS`), two more things hold. The latency
+never fades below it, so no call has to find out that the node is still on another continent. And the other members of
+which such a node tells begin in doubt, so they are connected before a call needs them. Until then it goes to the node
+that is.
+
+Behind port forwarding (`docker -p`, `kubectl port-forward`, `ssh -L`) the addresses that members advertise cannot be
+reached from here, and a seed can. Every node answers for every key, so the seed that sent the ring becomes the
+*gateway*: it gets the requests as long as all members are in doubt. Members of whom only such a seed has told begin in
+doubt, so no call has to find out; where they can be reached, their first probe says so some milliseconds later. While a
+gateway is needed, one address at a time is probed, however many members there are. Rejected: an option to use the seeds
+only, which the user would have to find after the first error.
+
+Invariants: departed members keep no entry; every walk is bounded by the number of members; there is no randomness.
+Another cluster's ring is never taken over, nor an older version. That a node belongs to the cluster is
+asked on every new connection (`handshake`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, Generic, TypeVar
+
+from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
+from quorate.client.wire.protocol import NO_SLOT, NODE_IN_DOUBT, AttemptFailure, Command, FailureKind, Safety
+from quorate.client.wire.ring_reply import Placement
+from quorate.core.buckets import default_properties
+from quorate.core.errors import CallerError
+from quorate.core.limits import (
+    ATTEMPT_TIMEOUT_MIN_MS,
+    LOGIN_INTERVAL_MS,
+    PROBE_TIMEOUT_MS,
+    RECONNECT_DELAY_MAX_MS,
+    RECONNECT_DELAY_MIN_MS,
+    SLOTS,
+)
+from quorate.core.ring.regions import RegionalLists, nodes_of_largest, regions_of
+from quorate.core.ring.ring import Ring
+from quorate.core.wire.address import split_address
+
+_BALANCE: Final = 8
+FAR_MS: Final = 100
+"""Over such a distance a call should find its connection open."""
+_PROBES_MORE_PATIENT: Final = 2
+"""So many probes in a row are each twice as patient as the one before."""
+_FADE_INTERVAL_MS: Final = 1_000
+_WEIGHT: Final = 1 / 16
+"""Of a new sample in the moving averages."""
+
+
+class Node:
+    """What the client knows of one node. The shells derive their own, which also hold the connections."""
+
+    __slots__ = (
+        "abroad",
+        "address",
+        "denial",
+        "denied_at_ms",
+        "deviation_ms",
+        "distance_ms",
+        "failures",
+        "host",
+        "in_doubt",
+        "in_flight",
+        "latency_ms",
+        "measured",
+        "port",
+        "probe_at_ms",
+        "samples",
+        "silent_ms",
+    )
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self.host, self.port = split_address(address)
+        self.latency_ms = 0.0
+        """Moving average; 0 until the first sample, so that an unknown node is tried."""
+        self.deviation_ms = 0.0
+        self.distance_ms = 0.0
+        """The least that a reply has taken since the node was first connected. Before that, what is presumed."""
+        self.measured = False
+        """Was it ever connected?"""
+        self.abroad = 0
+        """0: it is in the client's own region, else how many regions are nearer than its own."""
+        self.in_flight = 0
+        """Requests that the node has not answered, also those that nobody waits for any more."""
+        self.in_doubt = False
+        self.failures = 0
+        """In a row."""
+        self.probe_at_ms = 0.0
+        self.samples = 0
+        """Since the last fading."""
+        self.silent_ms = 0.0
+        """For how long the node has owed replies and sent nothing, if that is worth mentioning; else 0."""
+        self.denial: AttemptFailure | None = None
+        """The node has refused the client's password when it was last asked."""
+        self.denied_at_ms = 0.0
+
+    def introduced(self, objection: AttemptFailure | None, now_ms: float) -> None:
+        """A new connection was introduced; `objection` says why it cannot be used."""
+        self.denial = objection if objection is not None and objection.kind is FailureKind.DENIED else None
+        self.denied_at_ms = now_ms
+
+    def recent_denial(self, now_ms: float) -> AttemptFailure | None:
+        """The failure of each new connection for as long as the client must not log in again."""
+        return self.denial if now_ms - self.denied_at_ms < LOGIN_INTERVAL_MS else None
+
+    def observe(self, sample_ms: float) -> None:
+        """A request took `sample_ms`."""
+        if self.latency_ms == 0.0:
+            self.latency_ms = sample_ms
+        self.distance_ms = min(self.distance_ms, sample_ms)
+        error = sample_ms - self.latency_ms
+        self.latency_ms += error * _WEIGHT
+        self.deviation_ms += ((error if error > 0 else -error) - self.deviation_ms) * _WEIGHT
+        self.samples += 1
+
+    def farther(self, took_ms: float, only: bool) -> None:
+        """A new connection, which may be the `only` one, shows how far away the node is.
+
+        If it is nearer than presumed, each reply says so.
+        """
+        if (only or not self.measured) and took_ms > self.distance_ms:
+            self.distance_ms = took_ms
+
+    def presume(self, distance_ms: float) -> None:
+        """It was never connected, and others of its region are so far away."""
+        self.distance_ms = distance_ms
+        if self.abroad:
+            self.latency_ms = 3 * distance_ms  # Connecting takes two more round trips.
+        elif not self.failures:
+            self.in_doubt = distance_ms >= FAR_MS
+
+    def connect_ms(self, attempt_ms: float, trips: int = 3) -> float:
+        """How long to wait for a new connection that takes so many round trips, in an attempt of `attempt_ms`."""
+        return max(attempt_ms, trips * self.distance_ms + ATTEMPT_TIMEOUT_MIN_MS)
+
+    def probe_ms(self) -> float:
+        """How long to wait for the answer to a probe. Longer each time: the node may be further away than is known."""
+        return float(PROBE_TIMEOUT_MS << min(max(self.failures - 1, 0), _PROBES_MORE_PATIENT))
+
+    def worked(self) -> None:
+        """A request was answered well."""
+        self.failures = 0
+        self.in_doubt = False
+
+    def doubt(self, now_ms: float) -> None:
+        self.in_doubt = True
+        delay_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(self.failures, 16))
+        self.failures += 1
+        self.probe_at_ms = now_ms + delay_ms
+
+    def probed(self) -> None:
+        """A probe was answered: requests may come again. `failures` stays, so a relapse waits longer."""
+        self.in_doubt = False
+
+
+NodeT = TypeVar("NodeT", bound=Node)
+
+
+class _View(Generic[NodeT]):
+    """One ring as this client sees it. Replaced as a whole, so that threads never see half of two rings."""
+
+    __slots__ = (
+        "_default",
+        "_lists",
+        "_of_bucket",
+        "_slots_per_partition",
+        "_tables",
+        "by_number",
+        "region",
+        "ring",
+        "schemes",
+    )
+
+    def __init__(self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str) -> None:
+        self.ring = ring
+        self.by_number = by_number
+        self.region = region
+        """The client's own."""
+        self.schemes = schemes
+        self._of_bucket = schemes.of_bucket
+        self._default = schemes.default
+        self._lists = RegionalLists(ring, regions_of(ring))
+        self._slots_per_partition = SLOTS // ring.partitions
+        self._tables: dict[int, list[tuple[NodeT, ...] | None]] = {}
+        """Scheme → partition → replicas, made when first asked for."""
+
+    def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
+        scheme = self._of_bucket.get(bucket, self._default)
+        table = self._tables.get(scheme)
+        if table is None:
+            table = self._tables[scheme] = [None] * self.ring.partitions
+        partition = slot // self._slots_per_partition
+        found = table[partition]
+        if found is None:
+            n, bits = replicas_and_regions(scheme)
+            numbers = self._lists.serving(self.region, n, bits).replicas(partition, n)
+            found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)
+        return found
+
+
+class Router(Generic[NodeT]):
+    """The nodes, the ring, and the choice between them."""
+
+    def __init__(self, make_node: Callable[[str], NodeT], region: str | None = None) -> None:
+        self.make_node = make_node
+        self.regions: Regions[NodeT] = Regions(region)
+        self.nodes: Mapping[str, NodeT] = {}
+        """By client address. Replaced, never changed."""
+        self.ring_wanted = False
+        """A failure suggests that the ring has changed."""
+        self.ring_questions = 0
+        """How often the nodes were asked for the ring: each time another one is asked first."""
+        self.gateway: NodeT | None = None
+        """A seed whose address is no member's, while no member has answered."""
+        self._view: _View[NodeT] | None = None
+        self._of_bucket: Mapping[bytes, int] = {}
+        self._default_n = 0
+        self._placement: Mapping[bytes, Placement] = {}
+        self._defaults = Placement()
+        self._reserve_ms = 0.0
+        """What a call needs to ask another region if its own one does not answer."""
+        self._farthest_ms = 0.0
+        """With several regions: how far the farthest is away."""
+        self._faded_at_ms = 0.0
+
+    def renewed(self) -> Router[NodeT]:
+        """The same ring with new nodes, for another process or event loop: they have no connections yet."""
+        router = Router(self.make_node, self.regions.wanted)
+        view = self._view
+        if view is not None:
+            router.set_buckets(self._of_bucket, self._placement)
+            router.install(view.ring, None, self._default_n, self._defaults)
+            for address, node in router.nodes.items():
+                if (known := self.nodes.get(address)) is not None:
+                    node.in_doubt, node.distance_ms, node.measured = known.in_doubt, known.distance_ms, known.measured
+                    node.latency_ms = known.distance_ms if known.abroad else 0.0
+            router.regions.own = self.regions.own
+            router.settle()
+        if self.gateway is not None:
+            router.gateway = self.make_node(self.gateway.address)
+        return router
+
+    def everyone(self) -> list[NodeT]:
+        """The members, and the gateway if there is one."""
+        return [*self.nodes.values(), *([] if self.gateway is None else [self.gateway])]
+
+    def denied_everywhere(self) -> bool:
+        """Whether all nodes refuse the client's password. If there is a gateway, no other can be reached."""
+        nodes = self.nodes.values() if self.gateway is None else [self.gateway]
+        return bool(nodes) and all(node.denial is not None for node in nodes)
+
+    def use_gateway(self, gateway: NodeT | None) -> list[NodeT]:
+        """From now on this is the gateway; None: a member answers, so none is needed. Gives the one to be closed."""
+        before, self.gateway = self.gateway, gateway
+        return [] if before is None or before is gateway or before in self.nodes.values() else [before]
+
+    @property
+    def ring(self) -> Ring | None:
+        return None if self._view is None else self._view.ring
+
+    @property
+    def cluster_id(self) -> str | None:
+        """The cluster of the first ring installed, for ever; None before that."""
+        return None if self._view is None else self._view.ring.cluster_id
+
+    def install(
+        self, ring: Ring, source: NodeT | None = None, default_n: int = 0, defaults: Placement | None = None
+    ) -> list[NodeT]:
+        """Take over `ring`, told by `source`; gives the nodes that are members no more, to be closed.
+
+        `default_n`: replicas of keys whose bucket was not set; 0: nobody says, and it is what a cluster created with
+        so many members has. `defaults`: what else is to be known of these buckets. Members without a usable client
+        address are not talked to; the others serve their partitions. A member whose address has changed is another node
+        here: nothing that was observed of the old address holds for the new one. Raises `CallerError` for the ring of
+        another cluster; an older ring is ignored.
+        """
+        if self.ring is not None:
+            if ring.cluster_id != self.ring.cluster_id:
+                raise CallerError(f"the ring belongs to cluster {ring.cluster_id}, not to {self.ring.cluster_id}")
+            if ring.version < self.ring.version:
+                return []
+        known = dict(self.nodes)
+        if source is not None:
+            known.setdefault(source.address, source)
+        # Only a seed has told of them, and by an address that none of them has.
+        unproven = source is not None and source.address not in {
+            *self.nodes,
+            *(member.client_address for member in ring.members),
+        }
+        distance_ms = 0.0 if source is None else source.distance_ms
+        nodes: dict[str, NodeT] = {}
+        by_number: dict[int, NodeT] = {}
+        by_region: dict[str, list[NodeT]] = {region: [] for region in regions_of(ring)}
+        only = next(iter(by_region)) if len(by_region) == 1 else None
+        for member in ring.members:
+            node = known.get(member.client_address)
+            if node is None:
+                try:
+                    node = self.make_node(member.client_address)
+                except CallerError:
+                    continue
+                node.distance_ms = distance_ms
+                node.in_doubt = unproven or (only is not None and distance_ms >= FAR_MS)
+            nodes[member.client_address] = by_number[member.number] = node
+            by_region[member.region if only is None else only].append(node)
+        departed = [node for address, node in self.nodes.items() if address not in nodes]
+        self.nodes = nodes
+        self._default_n = default_n or default_properties(nodes_of_largest(ring.members)).n
+        self._defaults = defaults or Placement()
+        self.regions.nodes = by_region
+        self._look(ring, by_number)
+        return departed
+
+    def set_buckets(self, of_bucket: Mapping[bytes, int], placement: Mapping[bytes, Placement] | None = None) -> None:
+        """How many replicas the keys of some buckets have; the others have the cluster's default.
+
+        `placement`: what else is to be known of them if there are several regions.
+        """
+        if self._of_bucket != of_bucket or self._placement != (placement or {}):
+            self._of_bucket = dict(of_bucket)
+            self._placement = placement or {}
+            if self._view is not None:
+                self._look(self._view.ring, self._view.by_number)
+
+    def settle(self) -> None:
+        """The distance of a region may have become known: belong to the nearest."""
+        if self._view is not None and len(self.regions.nodes) > 1:
+            self.regions.settle()
+            self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
+            if self._view.region != self.regions.own:
+                self._look(self._view.ring, self._view.by_number)
+
+    def _look(self, ring: Ring, by_number: Mapping[int, NodeT]) -> None:
+        """See `ring` from the own region."""
+        self.regions.settle()
+        self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
+        schemes = Schemes(self._of_bucket, self._default_n, self._placement, self._defaults, regions_of(ring))
+        self._view = _View(ring, by_number, schemes, self.regions.own)
+
+    def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
+        """The replicas that hold `slot`; every node of the region for commands that have none."""
+        view = self._view
+        if slot == NO_SLOT or view is None:
+            return tuple(self.regions.nodes[self.regions.own])
+        return view.replicas(bucket, slot)
+
+    def choose(self, bucket: bytes, command: Command, tried: Collection[NodeT] = ()) -> NodeT | None:
+        """The node to send `command` to; None: all were tried.
+
+        Changes of a typed value go to the first replica, which the others would hand them to.
+        """
+        replicas = self.replicas(bucket, command.slot)
+        if command.safety is Safety.ONCE and command.slot != NO_SLOT and replicas:
+            first = replicas[0]
+            if not first.in_doubt and first not in tried:
+                return first
+        return self.pick(replicas, tried)
+
+    def pick(self, replicas: tuple[NodeT, ...], tried: Collection[NodeT] = ()) -> NodeT | None:
+        """The best of `replicas`, else of all nodes (any node forwards), that is neither in doubt nor `tried`.
+
+        Other regions come before the rest of the one whose replicas do not answer.
+
+        If every member is in doubt, the gateway, then the member whose probe is due first. None: all those were tried.
+        """
+        best = None
+        best_score = 0.0
+        for node in replicas:
+            if node.in_doubt or node in tried:
+                continue
+            score = (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
+            if best is None or score < best_score:
+                best, best_score = node, score
+        if best is not None:
+            return best
+        everyone = self.nodes.values()
+        if all(node.in_doubt for node in everyone):
+            if self.gateway is not None and self.gateway not in tried:
+                return self.gateway
+            return min((node for node in everyone if node not in tried), key=_probe_time, default=None)
+        others = [node for node in everyone if not node.in_doubt and node not in tried]
+        if len(self.regions.nodes) > 1 and others:
+            home = replicas[0].abroad if replicas else -1
+            ranks = [(node.abroad == home, node.abroad, not node.measured) for node in others]
+            others = [node for node, rank in zip(others, ranks, strict=True) if rank == min(ranks)]
+        return min(others, key=_score, default=None)
+
+    def far_ms(self, bucket: bytes, command: Command) -> float:
+        """How long `command` waits for other regions at the node that it is sent to."""
+        view = self._view
+        if not self._farthest_ms or view is None:
+            return 0.0
+        return view.schemes.trips(bucket, command) * self._farthest_ms
+
+    def attempt_ms(
+        self,
+        node: Node,
+        command: Command,
+        total_ms: float,
+        remaining_ms: float,
+        attempts: int,
+        far_ms: float = 0.0,
+    ) -> float:
+        """How long to wait for `node` in the attempt after `attempts` others.
+
+        Long enough that a healthy node's slowest replies are not given up, and never more than half of what remains
+        while another node could be asked: one silent node cannot use up the deadline. Each attempt is more patient
+        than the one before, for a cluster that is slow as a whole must not be asked ever more often. `far_ms`: see
+        there.
+        """
+        if len(self.nodes) == 1:
+            return remaining_ms
+        if far_ms and not command.timed:
+            return remaining_ms  # A change of a bucket, which cannot be sent again.
+        distance_ms = node.distance_ms + far_ms
+        reserve_ms = 0.0 if node.abroad else self._reserve_ms
+        patience_ms = (remaining_ms - reserve_ms if remaining_ms > 2 * reserve_ms else remaining_ms) / 2
+        if command.timed:
+            floor_ms = max(ATTEMPT_TIMEOUT_MIN_MS, total_ms / 8) * (1 << min(attempts, 8)) + distance_ms
+            usual_ms = 2 * (node.latency_ms + 4 * node.deviation_ms) - distance_ms
+            wanted_ms = floor_ms if floor_ms > usual_ms else usual_ms
+            if wanted_ms < patience_ms:
+                return wanted_ms
+        least_ms = distance_ms + ATTEMPT_TIMEOUT_MIN_MS
+        if patience_ms > least_ms:
+            return patience_ms
+        # What would be left must be of use to another node.
+        return least_ms if remaining_ms - least_ms > distance_ms else remaining_ms
+
+    def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
+        """An attempt at `node` failed: doubt it, or at least remember that it gave nothing for the time."""
+        if failure.kind in NODE_IN_DOUBT:
+            if not node.in_doubt:
+                node.doubt(now_ms)
+            self.ring_wanted = True
+        if failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.LOST, FailureKind.DENIED):
+            node.observe(max(attempt_ms, node.latency_ms, node.distance_ms))
+
+    def due_probes(self, now_ms: float) -> list[NodeT]:
+        """Nodes in doubt that should be probed now; each is then not due again before its next backoff."""
+        due = [node for node in self.nodes.values() if node.in_doubt and node.probe_at_ms <= now_ms]
+        if due and self.gateway is not None and all(node.in_doubt for node in self.nodes.values()):
+            chosen = min(due, key=_failures)
+            chosen.doubt(now_ms)
+            for node in due:
+                node.probe_at_ms = chosen.probe_at_ms
+            return [chosen]
+        for node in due:
+            node.doubt(now_ms)
+        return due
+
+    def fade(self, now_ms: float) -> None:
+        """Halve the figures of nodes that were not used for a while; to be called now and then."""
+        if now_ms - self._faded_at_ms < _FADE_INTERVAL_MS:
+            return
+        self._faded_at_ms = now_ms
+        for node in self.nodes.values():
+            if node.samples == 0:
+                far = node.abroad or node.distance_ms >= FAR_MS
+                node.latency_ms = max(node.latency_ms / 2, node.distance_ms if far else 0.0)
+                node.deviation_ms /= 2
+            node.samples = 0
+
+    def next_probe_ms(self) -> float | None:
+        """When the next probe is due; None: nobody is in doubt."""
+        return min((node.probe_at_ms for node in self.nodes.values() if node.in_doubt), default=None)
+
+
+def _score(node: Node) -> float:
+    return (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
+
+
+def _probe_time(node: Node) -> float:
+    return node.probe_at_ms
+
+
+def _failures(node: Node) -> int:
+    return node.failures

@@ -1,0 +1,394 @@
+"""From the arguments of a call to a command: checked here, once, for both clients.
+
+What is wrong with a call is said before anything is sent. Keys are text or bytes; a listing gives keys as text in
+which bytes that are not UTF-8 are escaped, so that what was listed can be passed back and names the same key.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from random import Random
+from time import time_ns
+from types import NoneType
+from typing import Any, Final
+
+import msgspec
+
+from quorate.client.connections.credentials import login_arguments
+from quorate.client.values import Codec, Got, encode_value, got_of_reply
+from quorate.client.wire.protocol import Command, Safety, encode, option
+from quorate.client.wire.ring_reply import Placement, RingReply
+from quorate.core.buckets import FOLLOW, TTL_S_MAX
+from quorate.core.errors import CallerError, PeerError
+from quorate.core.keyspace import canonical_name, check_bucket_name, check_key, check_tag, slot_of_name, split_name
+from quorate.core.limits import (
+    ATTEMPT_TIMEOUT_MIN_MS,
+    CONTEXT_TOKEN_BYTES_MAX,
+    LIST_PAGE_KEYS_MAX,
+    REPLICAS_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    SEEDS_MAX,
+    SLOTS,
+)
+from quorate.core.ring.metadata import read_ring
+from quorate.core.ring.regions import owners_by_region
+from quorate.core.ring.ring import Ring
+from quorate.core.wire.address import split_address
+
+Key = str | bytes
+Context = str | bytes
+
+CLUSTER_TIMEOUT_MIN_MS: Final = 5_000
+UPDATE_ATTEMPTS_DEFAULT: Final = 3
+UPDATE_ATTEMPTS_MAX: Final = 100
+NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
+"""It would carry its password along, and open connections wherever it is unpickled."""
+
+_PUT: Final = b"*%d\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
+_PUT_WITH_CONTEXT: Final = (
+    b"*9\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n$3\r\nCTX\r\n$%d\r\n%b\r\n"
+)
+"""What most puts are, in one go."""
+_DELETE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
+_EMPTY_TIMEOUT: Final = option(b"TIMEOUT", b"")
+_UNORDERED: Final = b"UNORDERED"
+"""Requests on one connection do not wait for each other: each caller waits for its own."""
+_STRICT: Final = b"$6\r\nSTRICT\r\n"
+_GET: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
+
+OPERATION_ID_MIN: Final = 10**18
+_OPERATION_IDS: Final = 8 * 10**18
+"""Operation ids have 19 digits and fit in 63 bits."""
+_random: Final = Random()
+"""Seeded by the operating system. Not the one that applications may seed."""
+
+
+def bucket_of(name: str | bytes) -> bytes:
+    """The bytes of a bucket's name; raises `CallerError` if it is none."""
+    bucket = name.encode() if isinstance(name, str) else bytes(name)
+    check_bucket_name(bucket)
+    return bucket
+
+
+def name_of(bucket: bytes, key: object) -> bytes:
+    """The canonical RESP name of a key; raises `CallerError` if it is none.
+
+    What callers hand in has the type `object` here: compiled code would raise a `TypeError` of its own for anything but
+    the types that it was promised, before it could be told what is wrong.
+    """
+    if isinstance(key, str):
+        data = key.encode("utf-8", "surrogateescape")
+    elif isinstance(key, bytes):
+        data = key
+    else:
+        raise CallerError(f"a key is str or bytes, not {type(key).__name__}")
+    check_key(data)
+    return canonical_name(bucket, data)
+
+
+def key_text(key: bytes) -> str:
+    """A key as listings show it; `name_of` takes it back."""
+    return key.decode("utf-8", "surrogateescape")
+
+
+def get_command(bucket: bytes, key: object, r: object) -> Command:
+    name = name_of(bucket, key)
+    options = b""
+    count = 4
+    if r is not None:
+        options = _quorum(b"R", r)
+        count = 6
+    head = _GET % (count, len(name), name, options)
+    return Command("KV.GET", head, list, Safety.READ, slot_of_name(name), True)
+
+
+def put_command(
+    bucket: bytes,
+    key: object,
+    value: Any,
+    operation: int,
+    context: object,
+    w: object,
+    ttl: object,
+    content_type: str | None,
+    codec: Codec | None,
+    strict: bool,
+    condition: bytes | None = None,
+) -> Command:
+    """`condition`: as `condition_of` gives it."""
+    name = name_of(bucket, key)
+    if value.__class__ is bytes and codec is None and content_type is None:
+        data, content_type = value, ""
+    else:
+        data, content_type = encode_value(value, content_type, codec)
+    if context is not None and not content_type and w is None and ttl is None and not strict and condition is None:
+        token = _token(context)
+        head = _PUT_WITH_CONTEXT % (len(name), name, len(data), data, operation, len(token), token)
+        return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, list, True)
+    count = 7
+    options = b""
+    if content_type:
+        options = option(b"TYPE", content_type.encode())
+        count += 2
+    if context is not None or w is not None:
+        options += _write_options(context, w)
+        count += 2 * ((context is not None) + (w is not None))
+    if ttl is not None:
+        options += option(b"TTL", seconds_of(ttl))
+        count += 2
+    if strict:
+        options += _STRICT
+        count += 1
+    if condition is not None:
+        options += option(b"IF", condition)
+        count += 2
+    head = _PUT % (count, len(name), name, len(data), data, operation, options)
+    also = None if context is None and condition is None else list
+    return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, also, True)
+
+
+def delete_command(
+    bucket: bytes,
+    key: object,
+    operation: int,
+    context: object,
+    w: object,
+    strict: bool,
+    condition: bytes | None = None,
+) -> Command:
+    name = name_of(bucket, key)
+    count = 6 + 2 * ((context is not None) + (w is not None) + (condition is not None)) + strict
+    options = _write_options(context, w) + (_STRICT if strict else b"")
+    if condition is not None:
+        options += option(b"IF", condition)
+    head = _DELETE % (count, len(name), name, operation, options)
+    also = None if context is None and condition is None else list
+    return Command("KV.DEL", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, also, True)
+
+
+def condition_of(context: object, if_absent: bool, if_present: bool, if_context: object) -> bytes | None:
+    """What `IF` says of a write, if anything. Raises `CallerError`."""
+    given = (context is not None) + bool(if_absent) + bool(if_present) + (if_context is not None)
+    if given > 1:
+        raise CallerError("give one of context, if_absent, if_present and if_context")
+    if if_context is not None:
+        return _token(if_context)
+    if if_absent:
+        return b"ABSENT"
+    return b"PRESENT" if if_present else None
+
+
+def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str) -> Command:
+    options = [(b"PREFIX", _part(prefix)), (b"CURSOR", cursor.encode())]
+    return Command("KV.KEYS", _listing((b"KV.KEYS", bucket), limit, options), list, Safety.READ, timed=True)
+
+
+def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str) -> Command:
+    """Read keys that share a tag. Raises `CallerError` if `prefix` has none."""
+    begin = _part(prefix)
+    slot = check_tag(bucket, begin)
+    options = [(b"FROM", _part(start)), (b"TO", _part(stop)), (b"CURSOR", cursor.encode())]
+    arguments = (b"KV.RANGE", canonical_name(bucket, begin), b"VALUES", *([b"REV"] if reverse else []))
+    return Command("KV.RANGE", _listing(arguments, limit, options), list, Safety.READ, slot, timed=True)
+
+
+def _part(text: Key) -> bytes:
+    """Of a key."""
+    return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+
+
+def _listing(arguments: Sequence[bytes], limit: int, options: Sequence[tuple[bytes, bytes]]) -> bytes:
+    """The head of a command with a page size and those options that have a value."""
+    given = [part for option in options if option[1] for part in option]
+    return encode(*arguments, b"LIMIT", b"%d" % limit, *given, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
+
+
+def page_size(limit: int | None) -> int:
+    """How many keys to ask for when `limit` more are wanted (None: all)."""
+    if limit is None:
+        return LIST_PAGE_KEYS_MAX
+    if not isinstance(limit, int) or limit < 1:
+        raise CallerError(f"limit must be a number of keys from 1; got {limit!r}")
+    return min(limit, LIST_PAGE_KEYS_MAX)
+
+
+def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
+    """(keys, next cursor) of a reply to KV.KEYS; an empty cursor: this was the last page."""
+    try:
+        cursor, keys, *_ = reply
+        return [key_text(key) for key in keys], "" if cursor is None else cursor.decode("ascii")
+    except (TypeError, ValueError, AttributeError):
+        raise PeerError("the node's reply to KV.KEYS has not the shape [cursor, [key …]]") from None
+
+
+def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
+    """(keys with what they hold, next cursor) of a reply to KV.RANGE."""
+    try:
+        cursor, entries, *_ = reply
+        found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got, *_ in entries]
+        return found, cursor.decode("ascii")
+    except (TypeError, ValueError, AttributeError):
+        raise PeerError("the node's reply to KV.RANGE has not the shape [cursor, [[name, value] …]]") from None
+
+
+def where_command(bucket: bytes, key: object) -> Command:
+    name = name_of(bucket, key)
+    return Command("KV.WHERE", encode(b"KV.WHERE", name), bytes, Safety.READ, slot_of_name(name))
+
+
+def status_command() -> Command:
+    return Command("KV.STATUS", encode(b"KV.STATUS"), bytes, Safety.READ)
+
+
+def buckets_command() -> Command:
+    return Command("KV.BUCKETS", encode(b"KV.BUCKETS"), bytes, Safety.READ)
+
+
+def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
+    """Show a bucket's properties, or with `changes` change them. None: follow the cluster's defaults again."""
+    arguments = [f"{name}={FOLLOW if value is None else value}".encode() for name, value in changes.items()]
+    safety = Safety.ONCE if changes else Safety.READ
+    return Command("KV.BUCKET", encode(b"KV.BUCKET", bucket, *arguments), bytes, safety)
+
+
+def ring_command(known_version: int | None) -> Command:
+    """Ask for the ring, if `known_version` is given only for a newer one (null: there is none)."""
+    arguments = [] if known_version is None else [b"%d" % known_version]
+    return Command("KV.RING", encode(b"KV.RING", *arguments), bytes, Safety.READ, also=NoneType)
+
+
+def ping_command() -> Command:
+    return Command("PING", encode(b"PING"), bytes, Safety.READ)
+
+
+def authentication_command(password: str) -> Command:
+    return Command("AUTH", encode(b"AUTH", *[text.encode() for text in login_arguments(password)]), bytes, Safety.READ)
+
+
+def cluster_command() -> Command:
+    """Ask the node which cluster it belongs to, and show it this client's clock."""
+    head = encode(b"KV.CLUSTER", _UNORDERED, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
+    return Command("KV.CLUSTER", head, bytes, Safety.READ, timed=True, dated=True)
+
+
+def object_of_reply(command: Command, reply: bytes) -> dict[str, Any]:
+    """The JSON object in a reply; raises `PeerError` if it holds none."""
+    try:
+        return msgspec.json.decode(reply, type=dict[str, Any])
+    except msgspec.DecodeError as error:
+        raise PeerError(f"the node's reply to {command.verb} is not a JSON object: {error}") from None
+
+
+def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
+    """(the ring as readers see it, the defaults' n or 0, what else the defaults say) in a reply to KV.RING.
+
+    Raises `PeerError` unless the ring is one that can be walked. What it says about a change under way is left out:
+    who is going to be read from comes with a later version.
+    """
+    try:
+        told = msgspec.json.decode(reply, type=RingReply)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise PeerError(f"the node's reply to KV.RING is not a ring: {error}") from None
+    side = read_ring(told)
+    ring = Ring(told.cluster_id, told.version, side.members, side.owners, side.further)
+    partitions = ring.partitions
+    if not 1 <= partitions <= SLOTS or partitions & (partitions - 1):
+        raise PeerError(f"a ring has a power of two of partitions; this one has {partitions}")
+    if not {member.number for member in ring.members}.issuperset(ring.owners):
+        raise PeerError("the ring names an owner that is no member")
+    for region, owners in owners_by_region(ring).items() if ring.further else ():
+        there = {member.number for member in ring.members if member.region == region}
+        if len(owners) != partitions or not there.issuperset(owners):
+            raise PeerError(f"the ring names other owners in region '{region}' than its members")
+    return ring, told.default_n if 1 <= told.default_n <= REPLICAS_MAX else 0, told.defaults
+
+
+def check_timeout(timeout_ms: float) -> float:
+    if isinstance(timeout_ms, int | float) and 1 <= timeout_ms <= REQUEST_TIMEOUT_MAX_MS:
+        return timeout_ms
+    raise CallerError(f"timeout_ms must be from 1 to {REQUEST_TIMEOUT_MAX_MS}; got {timeout_ms!r}")
+
+
+def patient_ms(timeout_ms: float) -> float:
+    """The time limit of what asks the whole cluster, for a client whose calls have `timeout_ms`."""
+    return max(timeout_ms, CLUSTER_TIMEOUT_MIN_MS)
+
+
+def operation_id() -> int:
+    """The id of a new write. Two writes with one id are taken for one write that was retried, and one of them is lost.
+
+    The time is mixed in for copies of this process that nothing tells apart otherwise, such as those in two virtual
+    machines that were started from one snapshot: there the random numbers are equal, and the nanoseconds are not.
+    """
+    return OPERATION_ID_MIN + (_random.getrandbits(63) ^ time_ns()) % _OPERATION_IDS
+
+
+def renew_operation_ids() -> None:
+    """This is a forked child: go on with other random numbers than the parent."""
+    _random.seed()
+
+
+os.register_at_fork(after_in_child=renew_operation_ids)
+
+
+def left_ms(total_ms: float, spent_s: float) -> float:
+    """The time limit of the second part of a call whose first part took `spent_s`."""
+    return max(ATTEMPT_TIMEOUT_MIN_MS, total_ms - spent_s * 1000)
+
+
+def update_restarts(attempts: object) -> int:
+    """How often an update that was not done starts again with a new time limit. Raises `CallerError`.
+
+    The retries within the first time limit count as the default number of attempts.
+    """
+    if isinstance(attempts, int) and 1 <= attempts <= UPDATE_ATTEMPTS_MAX:
+        return max(0, attempts - UPDATE_ATTEMPTS_DEFAULT)
+    raise CallerError(f"attempts must be from 1 to {UPDATE_ATTEMPTS_MAX}; got {attempts!r}")
+
+
+def changed(value: Any) -> Any:
+    """What the function that was given to `update` returned."""
+    if value is None:
+        raise CallerError("the function given to update returned None: return the new value, or delete the key")
+    return value
+
+
+def seed_addresses(seeds: str | Sequence[str]) -> list[str]:
+    """The addresses in "host:port,host:port", or in a sequence of such; raises `CallerError` if one is malformed."""
+    texts = seeds.split(",") if isinstance(seeds, str) else list(seeds)
+    addresses = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
+    if not 1 <= len(addresses) <= SEEDS_MAX:
+        raise CallerError(f"give 1 to {SEEDS_MAX} addresses host:port of nodes; got {len(addresses)}")
+    for address in addresses:
+        split_address(address)
+    return addresses
+
+
+def _write_options(context: object, w: object) -> bytes:
+    options = b"" if context is None else option(b"CTX", _token(context))
+    return options if w is None else options + _quorum(b"W", w)
+
+
+def _token(context: object) -> bytes:
+    token = context.encode("ascii", "replace") if isinstance(context, str) else context
+    if not isinstance(token, bytes):
+        raise CallerError(
+            f"a context is what a put returned, or the .context of what a get did; got a {type(context).__name__}"
+        )
+    if len(token) > CONTEXT_TOKEN_BYTES_MAX:
+        raise CallerError(f"a context has at most {CONTEXT_TOKEN_BYTES_MAX} bytes; this one has {len(token)}")
+    return token
+
+
+def _quorum(name: bytes, count: object) -> bytes:
+    if not isinstance(count, int) or not 1 <= count <= REPLICAS_MAX:
+        raise CallerError(f"{name.decode().lower()} must be from 1 to {REPLICAS_MAX}; got {count!r}")
+    return option(name, b"%d" % count)
+
+
+def seconds_of(ttl: object) -> bytes:
+    """A lifetime as commands have it; raises `CallerError` if it is none."""
+    if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
+        raise CallerError(f"ttl must be a whole number of seconds from 0 (for ever) to {TTL_S_MAX}; got {ttl!r}")
+    return b"%d" % ttl

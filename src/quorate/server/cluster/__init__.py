@@ -1,0 +1,1 @@
+"""How a node founds, joins and remembers its cluster."""

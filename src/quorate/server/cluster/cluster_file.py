@@ -1,0 +1,230 @@
+"""A cluster's file: its id, the secret its members share, and the ring that a node begins with.
+
+`quorate up` writes one when it creates a cluster, with the first version of its ring. Each node keeps a file of its own
+in its data directory, with the newest ring that it goes by (`ring_copy`), so that a directory can be started again
+alone, and every node can be started anew from a copy. A node takes its first ring from here; once its store has a ring,
+the newer one counts. The file holds secrets and is readable by its owner only.
+
+A file is `new` until a node has served by it. A node that begins empty by one that is not new has lost its data, and
+must not take the members of the file for the whole cluster.
+
+A ring that was decided is kept to the byte (`decided`): rings are told apart by their digests, and who encodes one anew
+may make another ring of it (`core.membership.ring_consensus`). That of a new cluster is the same whoever makes it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from quorate.core.buckets import BucketTable, copies_for
+from quorate.core.errors import CallerError, PeerError, StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
+from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.old_formats.ring import converted_ring, founding_ring
+from quorate.core.ring.create import create_ring
+from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
+from quorate.core.ring.ring import Member, Ring
+from quorate.core.ring.secrets import ClusterSecret, newest
+from quorate.core.ring.succession import hosts_of
+from quorate.core.ring.transition import staged
+from quorate.server.configuration import EngineName, decode_secret
+from quorate.server.directory.json_files import read_as, reason, write_document
+
+SECRET_BYTES = 32
+_PRIVATE = 0o600
+_decode = msgspec.msgpack.Decoder(RingValue).decode
+
+
+class OwnAddresses(msgspec.Struct, frozen=True):
+    """Where a node is reached (host:port)."""
+
+    client: str
+    http: str
+    peer: str
+
+
+class ClusterFile(msgspec.Struct, frozen=True):
+    """What a node has to know about its cluster before it has talked to anyone."""
+
+    secret: str
+    """Hexadecimal digits, or what the configuration said. What new nodes need to ask to join."""
+    password: str
+    """What clients authenticate with; empty: they need not."""
+    engine: EngineName
+    ring: Ring
+    """Version 1, or the newest that the node knew which wrote the file."""
+    grace_s: int = GRACE_DEFAULT_MS // 1000
+    """The horizon for everything that could bring back what was deleted: the same for all nodes, for good."""
+    decided: str = ""
+    """`ring` as it was decided, a msgpack `RingValue` in hexadecimal digits; empty if it is that of a new cluster."""
+    addresses: OwnAddresses | None = None
+    """In a node's own copy: where it was reached last, if that is not what `ring` says."""
+    copy_of: str = ""
+    """The id of the cluster that this one was copied from (see `detaching`)."""
+    new: bool = False
+    """No node has served by this file yet."""
+    membership_key: str = ""
+    """See `core.ring.secrets`."""
+    feature_level: int = FEATURE_LEVEL_MIN
+    """That of `ring`. It is the file's format, so older programs refuse the file."""
+
+    @property
+    def cluster_id(self) -> str:
+        return self.ring.cluster_id
+
+    def founding(self) -> RingValue:
+        """The ring that a node begins with, for consensus. Raises `StartupError` if it cannot be made."""
+        try:
+            if self.decided:
+                value = _decode(bytes.fromhex(self.decided))
+                of_value(value)
+                return value
+            buckets = BucketTable(copies_for(hosts_of(self.ring.members)))
+            secrets = [ClusterSecret(self.secret, self.membership_key)]
+            metadata = ClusterMetadata(staged(self.ring), buckets, secrets=secrets)
+            return to_value(metadata.at_level(self.feature_level), forced=0)
+        except (ValueError, RecursionError, PeerError, CallerError) as error:
+            raise StartupError(f"the cluster file's ring cannot be used: {error}") from None
+
+    def member_named(self, name: str) -> Member:
+        """The member of this name; raises `StartupError`."""
+        for member in self.ring.members:
+            if member.name == name:
+                return member
+        known = ", ".join(member.name for member in self.ring.members)
+        raise StartupError(
+            f"the cluster file knows no node '{name}'; it knows: {known}. If '{name}' was a member and lost its disk, "
+            "name the cluster.json in the data directory of a node that has run since it joined. A new node joins a "
+            "running cluster: add --join HOST:PORT, the peer address of a member"
+        )
+
+    def renewed(self, value: RingValue) -> ClusterFile:
+        """The file of a node that serves by `value`; raises `PeerError` if `value` is no ring."""
+        if value == self.founding():
+            return msgspec.structs.replace(self, new=False)
+        joined = joined_cluster(self.password, self.engine, value, self.grace_s)
+        return msgspec.structs.replace(joined, addresses=self.addresses, copy_of=self.copy_of)
+
+
+def joined_cluster(password: str, engine: EngineName, value: RingValue, grace_s: int) -> ClusterFile:
+    """The file of a node that `value` has made a member; raises `PeerError` if `value` is no ring."""
+    metadata = of_value(value)
+    ring, secret = metadata.ring, newest(metadata.secrets)
+    if secret is None:
+        raise PeerError("the ring has no secrets")
+    return ClusterFile(
+        secret.secret,
+        password,
+        engine,
+        Ring(ring.cluster_id, ring.version, ring.members, ring.owners, ring.further),
+        grace_s,
+        decided=msgspec.msgpack.encode(value).hex(),
+        membership_key=secret.membership_key,
+        feature_level=metadata.level,
+    )
+
+
+def found_cluster(
+    cluster_id: str,
+    members: Sequence[Member],
+    partitions: int = 0,
+    engine: EngineName | Literal[""] = "",
+    password: str = "",
+    secret: str = "",
+    grace_s: int = 0,
+) -> ClusterFile:
+    """A new cluster of `members`. What is 0 or empty is the default, and of the secret a fresh one.
+
+    Raises `StartupError` if these members cannot be a cluster.
+    """
+    try:
+        ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
+    except CallerError as error:
+        raise StartupError(f"cannot make a cluster: {error}") from None
+    return ClusterFile(
+        secret or secrets.token_hex(SECRET_BYTES),
+        password,
+        engine or "rocksdb",
+        ring,
+        grace_s or GRACE_DEFAULT_MS // 1000,
+        new=True,
+        membership_key=secrets.token_hex(SECRET_BYTES),
+        feature_level=FEATURE_LEVEL_MAX,
+    )
+
+
+def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
+    """Raises `StartupError` if it cannot be written; the old file, if any, is then untouched."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_document(path, cluster, cluster.feature_level)
+    except OSError as error:
+        raise StartupError(f"cannot write the cluster file {path}: {reason(error)}") from None
+
+
+def mark_served(path: Path) -> None:
+    """The members of the cluster file at `path` serve: it is not `new` any more.
+
+    If that cannot be written, the next start tries again.
+    """
+    with contextlib.suppress(StartupError):
+        cluster = read_cluster_file(path)
+        if cluster is not None and cluster.new:
+            write_cluster_file(path, msgspec.structs.replace(cluster, new=False))
+
+
+def keep_secret(path: Path, newer: ClusterFile) -> None:
+    """Have the cluster file at `path` go with the secrets of a `newer` one. Raises `StartupError`."""
+    cluster = read_cluster_file(path)
+    if cluster is not None and cluster.membership_key != newer.membership_key:
+        changes = {"secret": newer.secret, "membership_key": newer.membership_key}
+        if cluster.decided:
+            value, pair = cluster.founding(), ClusterSecret(newer.secret, newer.membership_key)
+            value = to_value(msgspec.structs.replace(of_value(value), secrets=[pair]), value.forced)
+            changes["decided"] = msgspec.msgpack.encode(value).hex()
+        write_cluster_file(path, msgspec.structs.replace(cluster, **changes))
+
+
+def is_old_file(path: Path) -> bool:
+    """True if the cluster file at `path` has data format 1. Raises `StartupError` if it is damaged."""
+    cluster = _read(path)
+    return cluster is not None and not cluster.membership_key
+
+
+def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
+    """The cluster file at `path`, None if there is none; raises `StartupError` if it is damaged.
+
+    A file of data format 1 is converted in memory. In that format, the `secret` of the configuration overruled its own.
+    """
+    cluster = _read(path)
+    if cluster is None:
+        return None
+    # A copy made by hand may have lost its mode; the secrets in it have not become public by that.
+    if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
+        path.chmod(_PRIVATE)
+    return cluster if cluster.membership_key else _converted(path, cluster, decode_secret(secret or cluster.secret))
+
+
+def _read(path: Path) -> ClusterFile | None:
+    remedy = "restore it from a copy: every node keeps one in its data directory"
+    return read_as(path, ClusterFile, "the cluster file", remedy)
+
+
+def _converted(path: Path, old: ClusterFile, secret: bytes) -> ClusterFile:
+    try:
+        if old.decided:
+            value = converted_ring(_decode(bytes.fromhex(old.decided)), secret)
+        else:
+            value = founding_ring(old.ring, secret)
+        cluster = joined_cluster(old.password, old.engine, value, old.grace_s)
+    except (ValueError, RecursionError, PeerError) as error:
+        raise StartupError(f"the ring in the cluster file {path} cannot be used: {error}") from None
+    return msgspec.structs.replace(cluster, addresses=old.addresses)

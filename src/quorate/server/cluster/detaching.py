@@ -1,0 +1,100 @@
+"""Copies of all nodes of a cluster become a cluster of their own, for staging or a rehearsal.
+
+A copy has the identity and the secret of its original, so the original's cluster refuses it. Here the data directory of
+a copy gets another cluster's id and secret, and its store a ring of that cluster. Both are derived from the original's,
+so each copy can be converted where it lies, and all of them fit together if they are given the same name.
+
+Each step may be repeated: the identity is written last, and until then the directory belongs to the original's
+cluster. What the store suspects of itself stays suspected, as the engine is closed without a sync
+(`adapters.storage.shutdown_marker`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.core.errors import CallerError, PeerError, StartupError
+from quorate.core.membership.ring_ledger import LedgerState, Memory
+from quorate.core.ports import Space
+from quorate.core.ring.metadata import of_another_cluster
+from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.node.ring.keeper import LEDGER_KEY
+from quorate.node.storage.documents import load, sealed
+from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.directory.data_directory import DataDirectory, Identity
+from quorate.server.directory.newer_data import refuse_newer
+from quorate.server.directory.upgrading import upgrade_directory
+
+_ID_DIGITS = 32
+
+
+def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
+    """Make the copied node in `path` a member of the cluster `name`; returns who it is now.
+
+    `peers`: member → its peer address (host:port) in the new cluster, where that is another one. Raises `StartupError`
+    if the directory holds no node or is in use, `CallerError` if `peers` names a stranger.
+    """
+    if not (path / "identity.json").exists():
+        raise StartupError(f"{path} holds no node: name the data directory of a copied node")
+    refuse_newer(path)
+    directory = DataDirectory.open(path, prepare=_upgrade)
+    try:
+        identity, cluster = directory.identity(), read_cluster_file(directory.cluster_path)
+        assert identity is not None
+        if cluster is None:
+            raise StartupError(f"{directory.cluster_path} is missing; copy it from another node's data directory")
+        origin = cluster.copy_of or identity.cluster_id
+        cluster_id = _derived(origin, name, *(f"{member}={peers[member]}" for member in sorted(peers)))[:_ID_DIGITS]
+        if identity.cluster_id not in (origin, cluster_id):
+            raise StartupError(f"the node in {path} was detached already, under another name or with other addresses")
+        if identity.engine != "memory":
+            _convert_store(directory.store_path, cluster_id, peers)
+        if cluster.cluster_id != cluster_id:
+            write_cluster_file(directory.cluster_path, _converted(cluster, origin, cluster_id, peers))
+        identity = replace(identity, cluster_id=cluster_id)
+        directory.reassign(identity)
+        return identity
+    finally:
+        directory.close()
+
+
+def _upgrade(directory: DataDirectory) -> None:
+    """The originals of a copy may still run an earlier release."""
+    upgrade_directory(NodeConfiguration(data=str(directory.path)), directory, ask_peers=False)
+
+
+def _converted(cluster: ClusterFile, origin: str, cluster_id: str, peers: Mapping[str, str]) -> ClusterFile:
+    converted = cluster.renewed(of_another_cluster(cluster.founding(), cluster_id, peers))
+    return replace(converted, addresses=None, copy_of=origin)
+
+
+def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> None:
+    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - only this command pays for it
+
+    engine = RocksDbEngine(path, lambda callback: callback())
+    try:
+        raw = load(engine, LEDGER_KEY)
+        if raw is None:
+            return
+        ring = msgspec.msgpack.decode(raw, type=LedgerState).ring
+        if ring.cluster_id != cluster_id:
+            # The copies may be of different moments, and so hold different rings: none votes before it has asked all.
+            state = LedgerState(of_another_cluster(ring, cluster_id, peers), Memory.LOST)
+            document = sealed(msgspec.msgpack.encode(state))
+            engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])
+        engine.purge(Space.META)  # Who has the copy is not to have the original's secrets.
+    except PeerError as error:
+        raise CallerError(f"the ring in {path} cannot be used: {error}") from error
+    finally:
+        engine.close()
+
+
+def _derived(*parts: str) -> str:
+    """64 hexadecimal digits that follow from `parts`, and tell nothing of them."""
+    return hashlib.sha256("\n".join(("quorate detach", *parts)).encode()).hexdigest()

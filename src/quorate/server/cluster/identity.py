@@ -1,0 +1,355 @@
+"""Which node of which cluster is this process? Settled before anything is opened, from the data directory outwards.
+
+    the directory is retired        nothing is started
+    the directory has an identity   it is that node; whatever the command line says must agree
+    it has become a member just now it is who the cluster made it (see `joining`)
+    it is new, a cluster file given the node takes the membership that the file has under its name
+    it did not exist                a new cluster, of which it is the only member
+    it is empty, --new-cluster      the same
+    it is empty, nothing given      nothing is started: it may be where a volume belongs that is not mounted
+
+Where a node is reached is not who it is. It may be started at other addresses than the ring has; then it
+tells the cluster (`Standing.own`), and its own copy of the cluster file remembers them for the next start.
+
+Rejected: letting the command line win over the directory. A node pointed at another's data would serve it under the
+wrong name and merge two clusters in silence. Accepting `--new-cluster` at later starts as well:
+left in a service file, it would make an empty cluster as soon as a volume is missing.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.core.errors import StartupError
+from quorate.core.ring.ring import Member
+from quorate.core.wire.address import PORT_MAX, join_address
+from quorate.server.cluster.cluster_file import (
+    ClusterFile,
+    OwnAddresses,
+    found_cluster,
+    read_cluster_file,
+    write_cluster_file,
+)
+from quorate.server.configuration import (
+    NodeConfiguration,
+    check_advertised,
+    check_exposure,
+    clear_text_warning,
+    decode_secret,
+)
+from quorate.server.directory.data_directory import DataDirectory, Identity, new_id, read_retirement
+from quorate.server.settings.addresses import LOOPBACK, is_wildcard, parse_address
+
+NAME_DEFAULT = "n1"
+HTTP_OFFSET = 100
+LISTEN_DEFAULT = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
+
+
+class Became(NamedTuple):
+    """What a node in a new directory has become (see `joining`)."""
+
+    identity: Identity
+    cluster: ClusterFile
+    newborn: bool = True
+    """False: it is a member whose disk was lost."""
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """Everything that is settled about a node before it opens its store."""
+
+    identity: Identity
+    cluster: ClusterFile
+    """The ring that it began with and the cluster's secrets, with the configuration's password on top."""
+    own: Member
+    """This node, reached where its configuration says. Its labels are the ring's."""
+    listen: dict[str, str]
+    """`client`, `http`, `peer` → host:port to listen on."""
+    warnings: list[str]
+    founding: ClusterFile
+    """The cluster file as it is to be kept in the data directory."""
+    is_new: bool
+    newborn: bool
+    """Nobody can have counted on this node before this very start: it made its cluster, or was joined to it, just now.
+    A new directory alone does not say so, since a member's disk may have been replaced."""
+
+    @property
+    def new_cluster(self) -> bool:
+        """Has nothing been lost if the store is empty? Always so with an engine that keeps nothing over a restart."""
+        return self.founding.new or self.identity.engine == "memory"
+
+
+def identify(configuration: NodeConfiguration, directory: DataDirectory, joined: Became | None = None) -> Standing:
+    """Who this node is, or would become if the directory is new. Writes nothing; raises `StartupError`.
+
+    `joined` is what the node has become just now by being joined to a cluster.
+    """
+    refuse_retired(directory.path)
+    given = given_cluster(configuration)
+    known, made = directory.identity(), False
+    if configuration.new_cluster:
+        refuse_used(directory, known is not None)
+    if known is not None:
+        identity, founding = known, _resume(configuration, directory, known, given)
+    elif joined is not None:
+        identity, founding, made = joined
+    else:
+        identity, founding, made = _found(configuration, directory, given)
+    # Kept in the data directory as well: a start without it, and nodes that join by that file, go by the present one.
+    founding = cluster = msgspec.structs.replace(founding, password=configuration.password or founding.password)
+    member = founding.ring.member(identity.number)
+    own = _reached(configuration, member, founding.addresses)
+    listen = _listen_addresses(configuration, own)
+    moved = OwnAddresses(own.client_address, own.http_address, own.peer_address)
+    warnings = _address_warnings(member, own)
+    exposed = check_exposure(listen, cluster.password, decode_secret(cluster.secret), configuration.insecure)
+    clear_text = clear_text_warning(listen, bool(configuration.tls_certificate), configuration.tls_optional)
+    warnings += filter(None, (exposed, clear_text))
+    return Standing(
+        identity=identity,
+        cluster=cluster,
+        own=own,
+        listen=listen,
+        warnings=warnings,
+        founding=msgspec.structs.replace(founding, addresses=moved if own != member else None),
+        is_new=known is None,
+        newborn=made,
+    )
+
+
+def refuse_retired(path: Path) -> None:
+    """Raise `StartupError` if the node in this data directory has left its cluster."""
+    retired = read_retirement(path)
+    if retired is not None:
+        raise StartupError(
+            f"node {retired.name} in {path} {retired.reason} ({retired.at}) and cannot rejoin. "
+            "Remove the directory, and join a new node with an empty one"
+        )
+
+
+def establish(standing: Standing, directory: DataDirectory) -> None:
+    """Write down what was settled: the node is born with this, so it comes after all else that may refuse.
+
+    The identity is written last: until then the directory counts as new. Raises `StartupError`.
+    """
+    if read_cluster_file(directory.cluster_path) != standing.founding:
+        write_cluster_file(directory.cluster_path, standing.founding)
+    if standing.is_new:
+        directory.claim(standing.identity)
+
+
+def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
+    """The cluster file that the configuration names, if it names one; raises `StartupError` if it is not there."""
+    if not configuration.cluster:
+        return None
+    cluster = read_cluster_file(Path(configuration.cluster), configuration.secret)
+    if cluster is None:
+        raise StartupError(
+            f"cluster file {configuration.cluster} not found. `quorate up` creates one in its --data directory"
+        )
+    return cluster
+
+
+def holds_nothing(path: Path) -> StartupError:
+    """Why nothing is started in an empty data directory, unless it is said what it is to become."""
+    return StartupError(
+        f"{path} holds no node. If it should, check that its volume is mounted. Otherwise add --new-cluster to start a "
+        "new cluster, or --join HOST:PORT to join a running one. A member that has lost its disk joins as well, under "
+        "its old --name"
+    )
+
+
+def refuse_used(directory: DataDirectory, used: bool) -> None:
+    """Raise `StartupError` if `--new-cluster` is said of a directory that is `used`, or whose cluster has served."""
+    kept = read_cluster_file(directory.cluster_path)
+    if used if kept is None else not kept.new:
+        raise StartupError(
+            f"{directory.path} belongs to a cluster already: remove --new-cluster to resume it. The flag is for the "
+            "first start only; later it would make an empty cluster if the volume were not mounted"
+        )
+
+
+def _resume(
+    configuration: NodeConfiguration, directory: DataDirectory, identity: Identity, given: ClusterFile | None
+) -> ClusterFile:
+    path = directory.path
+    if configuration.name and configuration.name != identity.name:
+        raise StartupError(
+            f"data directory {path} belongs to node {identity.name}, not to {configuration.name}; "
+            "give each node its own --data directory"
+        )
+    if configuration.engine and configuration.engine != identity.engine:
+        raise StartupError(
+            f"data directory {path} was made with engine {identity.engine}, which cannot become "
+            f"{configuration.engine}; leave --engine out, or give an empty --data directory"
+        )
+    kept = read_cluster_file(directory.cluster_path)
+    cluster = given or kept
+    if cluster is None:
+        raise StartupError(
+            f"{directory.cluster_path} is missing; copy it from another node's data directory, or name it by --cluster"
+        )
+    if cluster.cluster_id != identity.cluster_id:
+        raise StartupError(
+            f"data directory {path} belongs to cluster {identity.cluster_id}, and this is cluster "
+            f"{cluster.cluster_id}; a node never changes its cluster: give another --data directory"
+        )
+    if given is not None and kept is not None and kept.cluster_id == given.cluster_id:
+        # The given file may be another one: that of the cluster's founders, or from before this node has
+        # moved.
+        is_newer = given.founding().position > kept.founding().position
+        cluster = msgspec.structs.replace(
+            given if is_newer or not kept.decided else kept,
+            password=given.password,
+            addresses=kept.addresses,
+            new=given.new and kept.new,
+        )
+    member = next((member for member in cluster.ring.members if member.number == identity.number), None)
+    if member is None or member.id != identity.node_id:
+        raise StartupError(
+            f"data directory {path} belongs to node {identity.name} with id {identity.node_id}, which the cluster "
+            f"file does not know; give the --data directory that goes with this cluster file"
+        )
+    return cluster
+
+
+def _found(
+    configuration: NodeConfiguration, directory: DataDirectory, given: ClusterFile | None
+) -> tuple[Identity, ClusterFile, bool]:
+    """What a new directory becomes, and whether its cluster is made by that."""
+    nodes = sorted(found.parent.name for found in directory.path.glob("*/identity.json"))
+    if nodes:
+        raise StartupError(
+            f"{directory.path} holds the nodes {', '.join(nodes)} of a whole cluster; `quorate up` starts them all, "
+            f"`quorate start --data {directory.path / nodes[0]}` starts one"
+        )
+    known_as = {member.name for member in given.ring.members} if given is not None else set()
+    if directory.candidate() is not None and configuration.name not in known_as:
+        raise StartupError(
+            f"the node in {directory.path} waits to be joined to a cluster and is no member yet; start it with "
+            "--join HOST:PORT again, or give another --data directory"
+        )
+    made = False
+    if given is None:
+        kept = read_cluster_file(directory.cluster_path)
+        made = kept is None
+        if made and not (configuration.new_cluster or directory.made):
+            raise holds_nothing(directory.path)
+        cluster = kept or make_cluster(
+            configuration,
+            [(configuration.name or NAME_DEFAULT, addresses_of_new(configuration, configuration.password)[1])],
+        )
+        name = configuration.name or cluster.ring.members[0].name
+        if not configuration.name and len(cluster.ring.members) > 1:
+            known = ", ".join(member.name for member in cluster.ring.members)
+            raise StartupError(
+                f"{directory.path} has a cluster file and no identity.json: restore that from a copy, or say --name, "
+                f"one of: {known}"
+            )
+    else:
+        cluster, name = given, configuration.name
+        if not name:
+            known = ", ".join(member.name for member in given.ring.members)
+            raise StartupError(f"a new node of a cluster file needs --name, one of: {known}")
+    if configuration.engine and configuration.engine != cluster.engine:
+        raise StartupError(
+            f"this cluster was made with engine {cluster.engine}; leave --engine out, or say --engine {cluster.engine}"
+        )
+    member = cluster.member_named(name)
+    identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
+    return identity, cluster, made
+
+
+def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Of a node that no ring knows yet: where it listens, and what others are told. Raises `StartupError`.
+
+    `password`: what its clients will need; its cluster has a secret in any case.
+    """
+    listen = {what: getattr(configuration, f"{what}_listen") or text for what, text in LISTEN_DEFAULT.items()}
+    if not configuration.http_listen:
+        listen["http"] = http_default(listen["client"])
+    check_exposure(listen, password, b"there is one", configuration.insecure)
+    told = {
+        what: check_advertised(text, getattr(configuration, f"{what}_advertise"), what) for what, text in listen.items()
+    }
+    return listen, told
+
+
+def http_default(client_listen: str) -> str:
+    """Where a node listens for HTTP if nobody has said: on loopback, as far above its client port as by default."""
+    port = parse_address(client_listen, "client_listen")[1] + HTTP_OFFSET
+    return join_address(LOOPBACK, port) if port <= PORT_MAX else LISTEN_DEFAULT["http"]
+
+
+def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Mapping[str, str]]]) -> ClusterFile:
+    """A new cluster as `configuration` wants it; `nodes`: name, and where others reach its `client`, `http` and `peer`
+    port. Raises `StartupError`."""
+    members = [
+        Member(
+            number=number,
+            id=new_id(),
+            name=name,
+            host=configuration.host or socket.gethostname(),
+            zone=configuration.zone,
+            weight=configuration.weight or 1,
+            peer_address=told["peer"],
+            client_address=told["client"],
+            http_address=told["http"],
+            region=configuration.region,
+        )
+        for number, (name, told) in enumerate(nodes, 1)
+    ]
+    return found_cluster(
+        new_id(),
+        members,
+        configuration.partitions,
+        configuration.engine,
+        configuration.password,
+        configuration.secret,
+        configuration.grace_s,
+    )
+
+
+def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
+    """`member` where it is reached: as the configuration says, else where it was last, else where the ring has it.
+
+    HTTP follows the client port, unless it was given an address of its own.
+    """
+    last = remembered or OwnAddresses(member.client_address, member.http_address, member.peer_address)
+    if configuration.client_listen and last.http == http_default(last.client):
+        last = msgspec.structs.replace(last, http=http_default(configuration.client_listen))
+
+    def told(what: str) -> str:
+        advertised: str = getattr(configuration, f"{what}_advertise")
+        listen: str = getattr(configuration, f"{what}_listen")
+        if advertised or not listen or is_wildcard(parse_address(listen, f"{what}_listen")[0]):
+            return advertised or str(getattr(last, what))
+        return listen
+
+    return msgspec.structs.replace(
+        member, client_address=told("client"), http_address=told("http"), peer_address=told("peer")
+    )
+
+
+def _listen_addresses(configuration: NodeConfiguration, own: Member) -> dict[str, str]:
+    return {
+        "client": configuration.client_listen or own.client_address,
+        "http": configuration.http_listen or own.http_address,
+        "peer": configuration.peer_listen or own.peer_address,
+    }
+
+
+def _address_warnings(member: Member, own: Member) -> list[str]:
+    return [
+        f"this node is reached by {what}s at {now}, and no more at {before}: it tells the cluster, if that does not "
+        "know it yet"
+        for what, now, before in (
+            ("client", own.client_address, member.client_address),
+            ("peer", own.peer_address, member.peer_address),
+        )
+        if now != before
+    ]

@@ -1,0 +1,491 @@
+"""`quorate start` with `--join` or `--peers` and an empty directory: a node that is no member yet becomes one.
+
+It makes its id, writes it down, and presents itself (`Candidacy`) once a second: first to those it was told of, then to
+all members of the ring that it is answered. No member has to remember it for long, and each can say who waits. One of
+three things makes it a member:
+
+- an operator has it joined: the newest ring that it was told has its id, and it takes its number from there;
+- it has the name of a member whose disk was lost: the members give it that identity back (`node.ring.candidates`);
+- all nodes of `--peers` are as new as it is: they found a cluster (`founders`).
+
+Until then nothing but DIR/candidate.json is written, so waiting costs nobody anything and may be given up at any time.
+With that file the node keeps its id over restarts: an operator who has looked at who waits, and then confirms, means
+the same node.
+
+Rejected: joining at once, without an operator (a plan moves data, and several nodes are better joined by one plan); the
+members connecting to the candidate (it may not be reachable yet, and who waits has to ask anyway).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import socket
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import uvloop
+
+from quorate import __version__
+from quorate.adapters.runtime.system import SystemRng
+from quorate.adapters.transport.candidate import answering, ask, cluster_at
+from quorate.adapters.transport.candidate_proof import public_key
+from quorate.adapters.transport.tls import PeerTls
+from quorate.core.errors import CallerError, PeerError, StartupError
+from quorate.core.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
+from quorate.core.membership.ring_consensus import RingValue, value_fault
+from quorate.core.messages import Candidacy, CandidacyReply
+from quorate.core.ring.lost import common_names
+from quorate.core.ring.metadata import of_value
+from quorate.core.ring.ring import Member
+from quorate.core.ring.secrets import KEY_BYTES, id_of_key
+from quorate.core.wire.handshake import HandshakeRefused, RefusalCode
+from quorate.node.ring.candidates import as_member
+from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
+from quorate.server.cluster.founders import Founders
+from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster
+from quorate.server.cluster.waiting_health import health_answered
+from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
+from quorate.server.directory.data_directory import (
+    Candidate,
+    DataDirectory,
+    Identity,
+    new_id,
+)
+from quorate.server.network.certificates import ClientTls
+from quorate.server.network.listeners import bind
+from quorate.server.network.peer_certificate import peer_tls
+from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
+from quorate.server.runtime.stopping import unless_stopped, watch_stop
+
+log = logging.getLogger("quorate.server")
+
+
+class Application(NamedTuple):
+    """What a node that wants to be a member brings along."""
+
+    candidacy: Candidacy
+    """If it has `peers`, the node founds a cluster with them, unless one of them is a member of one."""
+    addresses: list[str]
+    """Peer addresses of the nodes that it turns to first."""
+    listen: str
+    """Where it answers the other founders."""
+    cluster_id: str
+    """Empty if it takes whatever cluster they belong to."""
+    secret: str
+    password: str
+    engine: EngineName
+    tls: PeerTls
+    partitions: int = 0
+    grace_s: int = 0
+
+
+def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
+    """What the node in this new directory has become; None if it was told to stop. Raises `StartupError`."""
+    application = prepare(configuration, directory)
+    candidacy = application.candidacy
+    log_format = configuration.log_format
+    set_up_logging(log_name(candidacy.name, attached, log_format), log_format, configuration.log_level)
+    tls = ClientTls.configured(configuration)
+    directory.stand(Candidate(candidacy.id, candidacy.name, candidacy.key))
+
+    async def wait() -> Became | None:
+        stopping = asyncio.Event()
+        watch_stop(asyncio.get_running_loop(), stopping, attached)
+        waiting = Waiting(application, EventWriter(candidacy.name).emit)
+        address = addresses_of_new(configuration, application.password)[0]["http"]
+        async with health_answered(address, tls, lambda: waiting.doing):
+            return await waiting.run(stopping)
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(wait())
+
+
+def check_membership(
+    addresses: list[str], identity: Identity, cluster: ClusterFile, tls: PeerTls, secret: str = ""
+) -> None:
+    """A member was started with `--join` or `--peers`: raise `StartupError` if it cannot look for its cluster there.
+
+    All nodes that answer belong to another cluster; or to this one, although the cluster file knows no other member.
+    One of them has to prove that, by the cluster's secret or the configured `secret`: else anybody on the way to them
+    could keep the member from starting. If no node answers, it starts as well: others may be down, and service files
+    keep old addresses.
+    """
+    alone = len(cluster.ring.members) == 1
+    secrets = tuple(dict.fromkeys(decode_secret(one) for one in (cluster.secret, secret) if one))
+    found = asyncio.run(_clusters_at(addresses, identity.node_id, secrets, tls))
+    places = ", ".join(found or addresses)
+    if not found:
+        if alone:
+            log.warning(
+                "no member answers at %s. %s is the only member of its cluster and does not join another: that takes "
+                "an empty --data directory",
+                *(places, identity.name),
+            )
+        return
+    ids = [cluster_id for cluster_id, _ in found.values()]
+    elsewhere = identity.cluster_id not in ids
+    if elsewhere:
+        fault = (
+            f"this data directory holds {identity.name} of cluster {identity.cluster_id}, and {places} belongs to "
+            f"cluster {ids[0]}. A node cannot change its cluster. To join that one, give an empty "
+            "--data directory, and copy the data with `quorate export` and `quorate import`. To resume "
+            f"{identity.name}, remove --join or --peers"
+        )
+    elif alone:
+        fault = (
+            f"{places} belongs to the cluster of {identity.name}, whose data directory knows no other member: it is a "
+            "copy from before they joined. Add --cluster FILE, the cluster.json in the data directory of another member"
+        )
+    else:
+        log.info("already a member; also looking for the others at %s", places)
+        return
+    if any(proven and (elsewhere or cluster_id == identity.cluster_id) for cluster_id, proven in found.values()):
+        raise StartupError(fault)
+    log.warning("%s starts, although an answer that nobody has proved says: %s", identity.name, fault)
+
+
+async def _clusters_at(
+    addresses: list[str], node_id: str, secrets: tuple[bytes, ...], tls: PeerTls
+) -> dict[str, tuple[str, bool]]:
+    """Address → what `cluster_at` finds there, of the first `CANDIDACY_MEMBERS_MAX` where a member answers."""
+    asked = addresses[:CANDIDACY_MEMBERS_MAX]
+    answers = await asyncio.gather(
+        *(cluster_at(address, node_id, secrets, SystemRng(), tls) for address in asked), return_exceptions=True
+    )
+    for answer in answers:
+        if isinstance(answer, BaseException) and not isinstance(answer, OSError | PeerError | CallerError):
+            raise answer
+    return {address: answer for address, answer in zip(asked, answers, strict=True) if isinstance(answer, tuple)}
+
+
+def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Application:
+    """Settle who wants to be joined, and see that it could serve. Writes nothing; raises `StartupError`."""
+    given = given_cluster(configuration)
+    known = directory.candidate()
+    name = configuration.name or (known.name if known is not None else socket.gethostname())
+    if len(configuration.peers) == 1:
+        raise StartupError(
+            f"--peers names only this node, {configuration.peers[0]}. Name all nodes of the cluster. To start a "
+            "cluster of one node, use --new-cluster instead"
+        )
+    secret = configuration.secret or (given.secret if given is not None else "")
+    if not secret:
+        raise StartupError(
+            "the nodes of a cluster need a common secret. Set QUORATE_SECRET in the environment, or `secret` in the "
+            "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
+        )
+    decode_secret(secret)
+    password = configuration.password or (given.password if given is not None else "")
+    listen, told = addresses_of_new(configuration, password)
+    for what, words in (("client", "client"), ("http", "HTTP client"), ("peer", "peer")):
+        bind(listen[what], words).close()
+    engine: EngineName = configuration.engine or (given.engine if given is not None else "rocksdb")
+    key = known.key if known is not None else secrets.token_hex(KEY_BYTES)
+    candidacy = Candidacy(
+        id=known.node_id if known is not None else id_of_key(public_key(key)),
+        name=name,
+        host=configuration.host or socket.gethostname(),
+        zone=configuration.zone,
+        weight=configuration.weight or 1,
+        peer_address=told["peer"],
+        client_address=told["client"],
+        http_address=told["http"],
+        software=__version__,
+        engine=engine,
+        peers=sorted(configuration.peers),
+        key=key,
+        region=configuration.region,
+    )
+    return Application(
+        candidacy,
+        addresses=[address for address in configuration.join or configuration.peers if address != told["peer"]],
+        listen=listen["peer"],
+        cluster_id=given.cluster_id if given is not None else "",
+        secret=secret,
+        password=password,
+        engine=engine,
+        tls=peer_tls(configuration),
+        partitions=configuration.partitions,
+        grace_s=configuration.grace_s,
+    )
+
+
+class Waiting:
+    """One node's wait. `emit(event, **fields)` is told once it waits: then all members have been asked, so that each
+    that can be reached knows who waits."""
+
+    def __init__(self, application: Application, emit: Callable[..., Any]) -> None:
+        self._application = application
+        self._emit = emit
+        self._secret = decode_secret(application.secret)
+        self._cluster_id = application.cluster_id
+        self._rng = SystemRng()
+        self.doing = ""
+        """What it waits for: "This node is …"."""
+        self._answered = False
+        self._all_asked = False
+        self._announced = False
+        self._returns = False
+        """Is it a member whose disk was lost? No operator has to accept it."""
+        self._all_there = False
+        """All other founders have answered once."""
+        self._over = False
+        self._wake = asyncio.Event()
+        """The next round need not wait: the wait is over, or there are members to ask that were not known before."""
+        self._failure = ""
+        self._newest: RingValue | None = None
+        self._members: list[Member] = []
+        self._founders = Founders(application.candidacy) if application.candidacy.peers else None
+        self._missing: list[str] | None = []
+        """Founders that the log has named last as missing; None if it has named something else since."""
+        self._other_secret: dict[str, bool] = {}
+        """Addresses that have refused this node for its cluster secret."""
+        self._joined: Became | None = None
+        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._asked_up_to = 0
+        self._silent: dict[str, bool] = {}
+        """Addresses that did not answer the last question."""
+        self._said: set[tuple[str, str]] = set()
+
+    async def run(self, stopping: asyncio.Event) -> Became | None:
+        """Ask until the node is a member; None if `stopping` is set before. Raises `StartupError` if it never can be.
+
+        Nodes that found a cluster listen as well: each has to answer all others.
+        """
+        application = self._application
+        self._report(f"looking for a cluster at {', '.join(application.addresses)}")
+        if self._founders is None:
+            await self._ask_all(stopping)
+        else:
+            founders, now_s = self._founders, asyncio.get_running_loop().time
+            async with answering(
+                application.listen,
+                application.candidacy,
+                self._secret,
+                self._rng,
+                lambda candidacy: founders.on_asked(candidacy, now_s()),
+                application.tls,
+            ):
+                await self._ask_all(stopping)
+        if self._failure:
+            raise StartupError(self._failure)
+        return self._joined
+
+    async def _ask_all(self, stopping: asyncio.Event) -> None:
+        try:
+            while not stopping.is_set() and not self._over:
+                self._wake.clear()
+                self._all_asked = self._answered
+                for address in self._next_addresses():
+                    if address not in self._asking:
+                        self._asking[address] = asyncio.create_task(self._ask(address))
+                await unless_stopped(self._wake, stopping, CANDIDACY_INTERVAL_MS / 1000)
+                self._report_founders()
+        finally:
+            tasks = list(self._asking.values())
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _next_addresses(self) -> list[str]:
+        """Whom to ask in this round: those we were told of and all members, or of very many the next ones."""
+        known = [*self._application.addresses, *(member.peer_address for member in self._members)]
+        own = self._application.candidacy.peer_address  # That of its former self as well, if its disk was lost.
+        known = [address for address in dict.fromkeys(known) if address != own]
+        count = len(known)
+        chosen = [known[(self._asked_up_to + i) % count] for i in range(min(count, CANDIDACY_MEMBERS_MAX))]
+        self._asked_up_to += len(chosen)
+        return chosen
+
+    async def _ask(self, address: str) -> None:
+        asked_s = asyncio.get_running_loop().time()
+        self._silent.pop(address, None)
+        candidate = None
+        try:
+            application = self._application
+            answer = await ask(
+                address, application.candidacy, self._secret, self._cluster_id, self._rng, application.tls
+            )
+        except HandshakeRefused as error:
+            if error.code == RefusalCode.WRONG_SECRET:
+                self._other_secret[address] = True
+            self._on_refusal(address, error)
+        except (OSError, PeerError, CallerError) as error:
+            self._silent[address] = True
+            if isinstance(error, PeerError) and self._trusts_one_address:
+                self._fail(f"{address} is no peer port of a member: {error}")
+            if self._founders is None or isinstance(error, PeerError):
+                self._say_once(address, f"cannot be asked: {str(error) or type(error).__name__}; trying on")
+        else:
+            self._other_secret.pop(address, None)
+            if isinstance(answer.reply, Candidacy):
+                candidate = answer.reply
+            elif self._founders is None or self._founders.believes(asked_s):
+                self._on_answer(answer.name, answer.cluster_id, answer.reply)
+        finally:
+            self._asking.pop(address, None)
+            self._note_candidate(address, candidate, asked_s)
+            if self._all_asked and not self._asking and not self._announced and not self._returns:
+                self._announce()
+
+    @property
+    def _trusts_one_address(self) -> bool:
+        """Whatever is wrong there is ours; if there are several nodes to ask, or one has answered, it may be theirs."""
+        return not self._answered and len(self._application.addresses) == 1
+
+    def _on_refusal(self, address: str, refusal: HandshakeRefused) -> None:
+        if self._trusts_one_address or refusal.proven:
+            self._fail(f"{address} does not let this node in: {refusal}")
+        else:
+            self._say_once(address, f"does not let this node in: {refusal}")
+
+    def _on_answer(self, name: str, cluster_id: str, reply: CandidacyReply) -> None:
+        self._cluster_id = cluster_id
+        if reply.refused:
+            self._fail(f"{name} refuses this node: {reply.refused}")
+            return
+        try:
+            self._learn(reply.ring)
+        except PeerError as error:
+            self._say_once(name, f"tells of no usable ring: {error}")
+            return
+        if of_value(reply.ring).users and not self._application.password:
+            self._fail(
+                "the cluster has users, and this node has no password: its clients would have every right. Set "
+                "QUORATE_PASSWORD, or `password` in the file of --config, to the password of the other nodes"
+            )
+            return
+        self._returns = bool(reply.waits_for)
+        if reply.waits_for:
+            self._say_once(name, f"cannot accept this node as member yet: {reply.waits_for}")
+            self.doing = f"waiting for {name} to accept it: {reply.waits_for}"
+        if not self._answered:
+            self._answered = True
+            self._wake.set()
+        self._look_for_ourselves(reply)
+
+    def _note_candidate(self, address: str, candidate: Candidacy | None, asked_s: float) -> None:
+        """A question to `address` is over, and a `candidate` answered it, or none."""
+        if self._founders is None:
+            if candidate is not None:
+                self._say_once(address, "is no member of a cluster yet; trying on")
+            return
+        if candidate is None:
+            self._founders.on_silence(address)
+            return
+        fault = self._founders.on_answer(address, candidate, asked_s, asyncio.get_running_loop().time())
+        if fault:
+            self._say_once(address, fault)
+        elif not self._founders.missing:
+            if not self._all_there:
+                self._all_there = True
+                self._wake.set()  # The next round brings the second answers.
+            agreed = self._founders.agreed()
+            if agreed and not self._answered and not self._over:
+                self._found(agreed)
+
+    def _found(self, founders: list[Candidacy]) -> None:
+        application = self._application
+        members = [as_member(found, number) for number, found in enumerate(founders, 1)]
+        cluster = found_cluster(
+            new_id(),
+            members,
+            application.partitions,
+            application.engine,
+            application.password,
+            application.secret,
+            application.grace_s,
+        )
+        log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
+        own = members[0]
+        identity = Identity(cluster.cluster_id, own.id, own.name, own.number, application.engine)
+        self._joined = Became(identity, cluster)
+        self._end()
+
+    def _report_founders(self) -> None:
+        """Log whom this node waits for, or who refuses its secret, whenever that has changed."""
+        if self._answered or self._over:
+            return
+        if self._other_secret:
+            doing = (
+                f"refused by {', '.join(sorted(self._other_secret))}: there is another cluster secret. Start all nodes "
+                "with the same one. `quorate secret show --data DIR` prints it on the host of a member"
+            )
+            if doing != self.doing:
+                self._missing = None
+                self._report(doing)
+            return
+        if self._founders is None:
+            return
+        missing = self._founders.missing
+        if missing != self._missing:
+            self._missing = missing
+            first = self._application.candidacy.peers[0]
+            if missing:
+                self._report(f"waiting for {', '.join(missing)} to start. Then {first} creates the cluster")
+            else:
+                self._report(f"waiting for {first} to create the cluster: all nodes of --peers are running")
+
+    def _learn(self, value: RingValue) -> None:
+        """Take over a newer ring; raises `PeerError` if it is none, or another cluster's."""
+        fault = value_fault(value)
+        if fault or value.cluster_id != self._cluster_id:
+            raise PeerError(fault or f"it is of the cluster {value.cluster_id}")
+        if self._newest is not None and value.position <= self._newest.position:
+            return
+        self._members = of_value(value).ring.members
+        self._newest = value
+
+    def _look_for_ourselves(self, reply: CandidacyReply) -> None:
+        """Only the ring of a member has secrets."""
+        assert self._newest is not None
+        if reply.ring.position < self._newest.position:
+            return
+        application, ring = self._application, of_value(reply.ring)
+        ids = (application.candidacy.id, reply.returns_as)
+        member = next((member for member in ring.ring.members if member.id in ids), None)
+        if member is None or not ring.secrets or self._over:
+            return
+        returns = member.id == reply.returns_as
+        what = "; its disk is empty, and the others fill it" if returns else ""
+        cluster = joined_cluster(application.password, application.engine, reply.ring, reply.grace_s)
+        log.info("this node is member %d of cluster %s%s", member.number, cluster.cluster_id, what)
+        identity = Identity(cluster.cluster_id, member.id, member.name, member.number, application.engine)
+        self._joined = Became(identity, cluster, newborn=not returns)
+        self._end()
+
+    def _announce(self) -> None:
+        self._announced = True
+        candidacy = self._application.candidacy
+        up = [member for member in self._members if member.peer_address not in self._silent]
+        first = min(up or self._members, key=lambda member: member.number)
+        text = f"`quorate join {candidacy.name} --node {first.client_address}`"
+        down = common_names(self._members, [member.number for member in self._members if member not in up])
+        if up and len(down) == 1:
+            text += (
+                f". If {down[0]}, which does not respond, is lost for good, replace it instead:"
+                f" `quorate replace {down[0]} --by {candidacy.name} --stopped --node {first.client_address}`"
+            )
+        self._report(f"waiting to be joined to cluster {self._cluster_id}: run {text}")
+        self._emit("waiting", node_id=candidacy.id, cluster_id=self._cluster_id, member=first.client_address)
+
+    def _report(self, doing: str) -> None:
+        """Log it, and answer health checks with it."""
+        self.doing = doing
+        log.info("%s", doing)
+
+    def _fail(self, reason: str) -> None:
+        self._failure = self._failure or reason
+        self._end()
+
+    def _end(self) -> None:
+        self._over = True
+        self._wake.set()
+
+    def _say_once(self, who: str, what: str) -> None:
+        """Log it, once for each of a bounded number of peers and reasons."""
+        if (who, what) not in self._said and len(self._said) < CANDIDACY_MEMBERS_MAX:
+            self._said.add((who, what))
+            log.warning("%s %s", who, what)

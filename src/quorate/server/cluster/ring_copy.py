@@ -1,0 +1,68 @@
+"""A node's own cluster file, kept up to date with the newest ring that the node goes by.
+
+The store has the ring as well. This copy is for the day when the store is lost: then it names the members that hold the
+data. Any member's file can start any other member on a new disk.
+
+Invariants: a write is atomic, off the event loop, and one at a time; of rings that come meanwhile only the newest is
+written. The file is written before the first client is served, so that no file is `new` whose node has acknowledged
+anything. Nothing is written into a directory that is not the node's any more (an unmounted volume leaves one).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+
+from quorate.core.errors import StartupError
+from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.ring.metadata import of_value
+from quorate.server.cluster.cluster_file import ClusterFile, keep_secret, write_cluster_file
+from quorate.server.directory.data_directory import DataDirectory
+
+log = logging.getLogger("quorate.server")
+
+
+class RingCopy:
+    """DIR/cluster.json of a running node."""
+
+    def __init__(self, directory: DataDirectory, kept: ClusterFile, number: int, shared: str = "") -> None:
+        """`kept` is what the file holds now, `number` this node's member number. `shared`: path of the cluster file of
+        `quorate up`, which starts nodes whose disk was lost, and so has to go with the newest secrets."""
+        self._shared = shared
+        self._path: Path = directory.cluster_path
+        self._identity_path: Path = directory.identity_path
+        self._kept = kept
+        self._number = number
+        self._wanted: ClusterFile | None = None
+        self._writing: asyncio.Task[None] | None = None
+
+    def on_ring(self, ring: RingValue) -> None:
+        """The node goes by `ring`: have it written down."""
+        if all(member.number != self._number for member in of_value(ring).ring.members):
+            return  # The node has left: its directory is still to start it, until all that it held is handed over.
+        self._wanted = self._kept.renewed(ring)
+        if self._writing is None:
+            self._writing = asyncio.get_running_loop().create_task(self._write())
+
+    async def written(self) -> None:
+        """Return when the file has the newest ring, or could not be written."""
+        if self._writing is not None:
+            await self._writing
+
+    async def _write(self) -> None:
+        while (wanted := self._wanted) is not None:
+            self._wanted = None
+            if wanted != self._kept:
+                try:
+                    await asyncio.to_thread(self._replace, wanted)
+                    self._kept = wanted
+                except StartupError as error:
+                    log.warning("%s; the node's own store has the ring", error)
+        self._writing = None
+
+    def _replace(self, wanted: ClusterFile) -> None:
+        if self._identity_path.exists():
+            write_cluster_file(self._path, wanted)
+            if self._shared:
+                keep_secret(Path(self._shared), wanted)

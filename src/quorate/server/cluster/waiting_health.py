@@ -1,0 +1,67 @@
+"""/healthz and /readyz of a node that waits to be joined: it is alive, and not ready.
+
+Otherwise Kubernetes would restart it again and again, and an operator could not tell a node that waits from
+one that hangs. Every other call gets the same 503. "Not found" would be wrong: this node cannot know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final, cast
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from quorate.adapters.runtime.system import LoopScheduler, SystemClock
+from quorate.api.http.call import Call
+from quorate.api.http.health import readyz
+from quorate.api.http.routes import HEALTH, ROUTES
+from quorate.api.http.server import HttpServer
+from quorate.core.store import Store
+from quorate.server.network.certificates import ClientTls
+from quorate.server.network.client_ports import open_port
+from quorate.server.network.listeners import bind
+
+CONNECTIONS_MAX: Final = 64
+"""Probes ask one at a time."""
+
+
+class _NoStore:
+    """What the HTTP server gets instead of a node."""
+
+    def __init__(self, doing: Callable[[], str]) -> None:
+        self._doing = doing
+
+    def lacking(self) -> str:
+        return f"this node is not yet a member of a cluster. It is {self._doing()}"
+
+    def count(self, event: str) -> None:
+        """There are no metrics yet."""
+
+
+async def _not_yet(call: Call) -> web.StreamResponse:
+    return await readyz(call)
+
+
+_ROUTES: Final = tuple(route if route in HEALTH else replace(route, handler=_not_yet, open=True) for route in ROUTES)
+
+
+@asynccontextmanager
+async def health_answered(address: str, tls: ClientTls | None, doing: Callable[[], str]) -> AsyncIterator[None]:
+    """Answer on the HTTP port `address` for as long as this lasts. Raises `StartupError`.
+
+    `doing` completes the sentence "This node is …".
+    """
+    scheduler = LoopScheduler(asyncio.get_running_loop())
+    store = cast(Store, _NoStore(doing))
+    http = HttpServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=_ROUTES)
+    with bind(address, "HTTP client") as listener:
+        server = await open_port("http", listener, http, CONNECTIONS_MAX, tls, store.count)
+        try:
+            yield
+        finally:
+            server.close()
+            http.abort()
+            scheduler.close()

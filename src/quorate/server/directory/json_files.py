@@ -1,0 +1,93 @@
+"""Small JSON documents on disk that must never be half there: a node's identity, a cluster's founding file, a journal.
+
+Invariants:
+- A reader finds the old document or the new one, whole, whatever happens in between.
+- A document carries a checksum of itself, so damage is told apart from content.
+
+Rejected: keeping these facts in the storage engine. They say whose store it is and must be readable when the engine
+does not open. Rejected: a bare JSON file; an editor's slip or a flipped bit would be believed.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+from xxhash import xxh3_64_hexdigest
+
+from quorate.adapters.storage.atomic_files import replace_file
+from quorate.core.errors import NewerFormat, StartupError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+
+DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
+_CHECKSUM = "checksum"
+Kind = TypeVar("Kind")
+
+
+class DamagedDocument(StartupError):
+    """The file is there and is not what was written."""
+
+
+def write_document(path: Path, document: Any, level: int = FEATURE_LEVEL_MIN) -> None:
+    """Replace the file at `path` by `document`, atomically and durably; raises `OSError` and leaves the old one.
+
+    Only its owner can read it. Programs that do not support the feature level `level` refuse it."""
+    content = {"format": level, **msgspec.to_builtins(document)}
+    body = json.dumps({**content, _CHECKSUM: _checksum(content)}, indent=1).encode() + b"\n"
+    replace_file(path, body)
+
+
+def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
+    """The document at `path` as a `kind`; see `read_document`."""
+    document = read_document(path, what, remedy)
+    try:
+        return None if document is None else msgspec.convert(document, kind)
+    except msgspec.ValidationError as error:
+        raise DamagedDocument(f"{what} in {path} cannot be read ({error}); {remedy}") from None
+
+
+def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
+    """The document at `path`, None if there is no such file; raises `StartupError` if it is damaged or unreadable.
+
+    `what` names the document in the message ("the node's identity"), `remedy` says what to do about it.
+    """
+    try:
+        with path.open("rb") as file:
+            body = file.read(DOCUMENT_BYTES_MAX + 1)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise StartupError(f"cannot read {what} in {path}: {reason(error)}; {remedy}") from None
+    try:
+        document = json.loads(body)
+        if not isinstance(document, dict):
+            raise ValueError("not an object")
+        if document.get(_CHECKSUM) != _checksum(document):
+            raise ValueError("its checksum does not match its content")
+    except (ValueError, RecursionError) as error:  # UnicodeDecodeError and JSONDecodeError are ValueErrors
+        raise DamagedDocument(f"{what} in {path} is damaged ({error}); {remedy}") from None
+    del document[_CHECKSUM]
+    found = document.pop("format", None)
+    if found not in range(FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX + 1):
+        raise NewerFormat(path, f"it has format {found!r}, and this version reads formats up to {FEATURE_LEVEL_MAX}")
+    return document
+
+
+def reason(error: OSError) -> str:
+    """What went wrong, in words that a person can act on."""
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return "the disk is full"
+    if error.errno in (errno.EACCES, errno.EPERM):
+        return "permission denied"
+    if error.errno == errno.EROFS:
+        return "the file system is read-only"
+    return (error.strerror or str(error)).lower()
+
+
+def _checksum(document: Mapping[str, Any]) -> str:
+    rest = {name: value for name, value in document.items() if name != _CHECKSUM}
+    return xxh3_64_hexdigest(json.dumps(rest, sort_keys=True, separators=(",", ":")).encode())

@@ -1,0 +1,228 @@
+"""Upgrade a data directory of an earlier data format, when a node starts on it (`core.old_formats` has the readers).
+
+Everything that can refuse the upgrade is checked first, without writing. The store is then converted in place, and the
+files that identify the old format are replaced last. If the process is killed in between, the next start continues.
+
+Nodes of data format 1 cannot connect to later ones, so all nodes must be stopped first. A node that still finds one of
+them running keeps its directory as it is, and can be started with the old release again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import secrets
+import shutil
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.adapters.storage.atomic_files import sync_directory
+from quorate.adapters.storage.shutdown_marker import Marker, read_marker, read_marker_fields, write_marker
+from quorate.adapters.transport.candidate_proof import public_key
+from quorate.adapters.transport.first_release import runs_first_release
+from quorate.core.errors import PeerError, StartupError, StorageError
+from quorate.core.membership.ring_consensus import RingValue
+from quorate.core.old_formats.ring import UPGRADED_LEVEL
+from quorate.core.old_formats.store import END, LEDGER_KEY, convert_store, ledger_of
+from quorate.core.ports import Space, Witness
+from quorate.core.ring.metadata import of_value
+from quorate.core.ring.secrets import KEY_BYTES, id_of_key
+from quorate.server.cluster.cluster_file import (
+    ClusterFile,
+    OwnAddresses,
+    is_old_file,
+    read_cluster_file,
+    write_cluster_file,
+)
+from quorate.server.cluster.identity import given_cluster, identify
+from quorate.server.configuration import NodeConfiguration, decode_secret
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
+from quorate.server.directory.json_files import reason
+
+PROGRESS_INTERVAL_S: Final = 10.0
+PEERS_ASKED_MAX: Final = 32
+_REACH_NAME: Final = "engine.reach"
+"""A file that only stores of format 1 have."""
+
+log = logging.getLogger("quorate.server")
+
+
+class _Upgrade(NamedTuple):
+    identity: Identity
+    cluster: ClusterFile
+    """The node's cluster file after the upgrade."""
+    secret: bytes
+
+
+def needs_upgrade(directory: DataDirectory) -> bool:
+    """True if `directory` holds a member of data format 1, or one whose upgrade was interrupted."""
+    if directory.identity() is None:
+        return False
+    return is_old_file(directory.cluster_path) or _has_old_store(directory)
+
+
+def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool = True) -> None:
+    """Bring the locked `directory` to the present data format, if it has an earlier one. Raises `StartupError`."""
+    if directory.identity() is None:
+        _upgrade_candidate(directory)
+    if not needs_upgrade(directory):
+        return
+    upgrade = check_upgrade(configuration, directory, ask_peers)
+    log.info("upgrading %s from data format 1; the earlier release cannot open it afterwards", directory.path)
+    directory.require_level(UPGRADED_LEVEL)  # From here on, earlier releases refuse the directory.
+    try:
+        if _has_old_store(directory):
+            _convert_store(directory.store_path, upgrade)
+        write_cluster_file(directory.cluster_path, upgrade.cluster)
+        if (directory.store_path / _REACH_NAME).exists():
+            (directory.store_path / _REACH_NAME).unlink()
+            sync_directory(directory.store_path)
+    except (OSError, StorageError) as error:
+        cause = reason(error) if isinstance(error, OSError) else error
+        raise StartupError(f"the upgrade of {directory.path} stopped: {cause}. The next start continues it") from None
+    log.info(
+        "%s is upgraded. When all nodes run, use `quorate secret rotate`: until then the cluster secret is enough to "
+        "act as a member",
+        directory.path,
+    )
+
+
+def check_upgrade(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool = True) -> _Upgrade:
+    """Plan the upgrade without writing anything. Raises `StartupError` if it is not possible."""
+    standing = identify(configuration, directory)
+    identity, cluster = standing.identity, standing.founding
+    # The order in which format 1 chose its secret. It did not store one that came from the configuration.
+    named = given_cluster(configuration) or read_cluster_file(directory.cluster_path) or cluster
+    secret = configuration.secret or named.secret
+    own = read_cluster_file(directory.cluster_path, secret)
+    if own is not None and own.founding().position >= cluster.founding().position:
+        cluster = replace(own, password=cluster.password, addresses=cluster.addresses)
+    try:
+        if _has_old_store(directory) and (ring := _stored_ring(directory, decode_secret(secret))) is not None:
+            cluster = _with_ring(cluster, identity, ring)
+    except (PeerError, StorageError, OSError) as error:
+        raise StartupError(
+            f"cannot upgrade {directory.path} from data format 1: {error}. It is unchanged. Start and stop the node "
+            "with the release that wrote it, and try again. If that fails too, start this node with an empty "
+            "directory and --cluster FILE: the other replicas fill it"
+        ) from None
+    if ask_peers:
+        _refuse_old_peers(directory.path, identity, cluster)
+    return _Upgrade(identity, cluster, decode_secret(secret))
+
+
+def _upgrade_candidate(directory: DataDirectory) -> None:
+    """A waiting node's id must follow from a key now. If its old id was accepted already, the members give that
+    identity to the new one, as they do for a member that has lost its disk."""
+    candidate = directory.candidate()
+    if candidate is not None and not candidate.key:
+        key = secrets.token_hex(KEY_BYTES)
+        directory.stand(Candidate(id_of_key(public_key(key)), candidate.name, key))
+
+
+def _has_old_store(directory: DataDirectory) -> bool:
+    store = directory.store_path
+    with contextlib.suppress(OSError):  # Opening the store reports it.
+        return (store / _REACH_NAME).exists() or (read_marker_fields(store) or {}).get("format") == 1
+    return False
+
+
+def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
+    """Read the whole store, so that damage is found before anything is converted; returns its ring in format 2."""
+    from quorate.adapters.storage.snapshot import Snapshot  # noqa: PLC0415 - the memory engine does without RocksDB
+
+    database = directory.store_path / "rocksdb"
+    if not any(database.glob("CURRENT")) and not any(database.glob("*.sst")):
+        return None
+    snapshot = Snapshot(database, of_node=True)
+    try:
+        stored = dict(snapshot.scan(Space.META, LEDGER_KEY, LEDGER_KEY + b"\0")).get(LEDGER_KEY)
+        for space in Space:
+            for _ in snapshot.scan(space, b"", END):
+                pass
+    finally:
+        snapshot.close()
+    ledger = ledger_of(stored, secret)
+    needed = sum(file.stat().st_size for file in database.glob("*.sst"))
+    if shutil.disk_usage(database).free < needed:
+        raise StartupError(
+            f"upgrading {directory.path} rewrites all records, and needs {needed} bytes of free space. It is "
+            "unchanged. Free some space"
+        )
+    return None if ledger is None else ledger.ring
+
+
+def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> ClusterFile:
+    """`cluster` with the store's ring. Format 1 left the file at the ring with which the node began."""
+    if ring.cluster_id != identity.cluster_id:
+        raise PeerError("its store belongs to another cluster than its identity.json")
+    members = {member.number: member for member in of_value(ring).ring.members}
+    if identity.number not in members or ring.position < cluster.founding().position:
+        return cluster
+    before, now = cluster.ring.member(identity.number), members[identity.number]
+    addresses = cluster.addresses
+    if addresses is None and before != now:
+        addresses = OwnAddresses(before.client_address, before.http_address, before.peer_address)
+    return replace(cluster.renewed(ring), addresses=addresses)
+
+
+def _refuse_old_peers(path: Path, identity: Identity, cluster: ClusterFile) -> None:
+    others = [member for member in cluster.ring.members if member.number != identity.number][:PEERS_ASKED_MAX]
+    with ThreadPoolExecutor(PEERS_ASKED_MAX) as pool:
+        answers = pool.map(lambda member: runs_first_release(member.peer_address, identity.cluster_id), others)
+        names = [member.name for member, runs in zip(others, answers, strict=True) if runs]
+    if names:
+        raise StartupError(
+            f"the release that wrote {path} still runs on {', '.join(names)}, and cannot work beside this version. "
+            "Stop all nodes, then start them with this version. The directory is unchanged"
+        )
+
+
+def _convert_store(path: Path, upgrade: _Upgrade) -> None:
+    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415
+
+    (path / _REACH_NAME).touch()  # It marks the store as old until the upgrade is complete.
+    sync_directory(path)
+    _convert_marker(path)
+    engine = RocksDbEngine(path, lambda callback: callback())
+    try:
+        convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
+    finally:
+        engine.close()
+    # Format 1 left no high-water mark, so its absence is no sign of a copy, and the node may vote immediately.
+    marker = read_marker(path)
+    if marker is not None and marker.witness == Witness.SILENT:
+        write_marker(path, replace(marker, witness=Witness.AGREES))
+
+
+class _OldMarker(msgspec.Struct):
+    state: str
+    sequence: int
+    suspect: bool
+
+
+def _convert_marker(path: Path) -> None:
+    """After an unclean stop the store counts as possibly missing writes, and is compared with the other replicas."""
+    fields = read_marker_fields(path)
+    if fields is not None and fields.get("format") == 1:
+        old = msgspec.convert(fields, _OldMarker)
+        suspect = old.suspect or old.state != "closed"
+        write_marker(path, Marker("closed", 0, 0, old.sequence, suspect, Witness.SILENT))
+
+
+def _progress() -> Callable[[int], None]:
+    logged_s = time.monotonic()
+
+    def report(count: int) -> None:
+        nonlocal logged_s
+        if time.monotonic() - logged_s >= PROGRESS_INTERVAL_S:
+            logged_s = time.monotonic()
+            log.info("%d records and hints are upgraded", count)
+
+    return report

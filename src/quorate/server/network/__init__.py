@@ -1,0 +1,1 @@
+"""Listening ports, with their certificates and logins."""

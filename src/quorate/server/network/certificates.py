@@ -1,0 +1,232 @@
+"""The certificate that a node shows to clients, and the CA that their certificates must come from.
+
+Invariant: only files that were checked are used. Files that cannot be used are reported, and new connections go on with
+the certificate before them. Open connections keep theirs.
+
+The node looks at the files every few seconds, and takes over changes when they have stopped: a certificate and its key
+are two files, and belong together. Rejected: inotify. It misses changes on network file systems, and a secret of
+Kubernetes changes by a symbolic link in another folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import ssl
+import time
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cryptography import x509
+
+from quorate.api.http.server import HttpServer
+from quorate.api.resp.server import RespServer
+from quorate.core.errors import StartupError
+from quorate.core.wire.address import split_address
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.directory.json_files import reason
+from quorate.server.settings.addresses import is_loopback
+from quorate.server.settings.reloading import Reloading
+
+CHECK_INTERVAL_S: Final = 5.0
+EXPIRES_SOON_S: Final = 7 * 86_400
+"""As long before it expires, a certificate that is not renewed becomes a warning."""
+_WARNING_INTERVAL_S: Final = 86_400
+
+log = logging.getLogger("quorate.server")
+
+
+class Certificate(NamedTuple):
+    """A certificate that was read and can be used."""
+
+    path: Path
+    context: ssl.SSLContext
+    names: tuple[str, ...]
+    """Host names and addresses that it was issued for."""
+    begins_s: float
+    expires_s: float
+
+    def is_for(self, host: str) -> bool:
+        """Do clients accept it for a node that they connect to as `host`?"""
+        try:
+            return str(ipaddress.ip_address(host)) in self.names
+        except ValueError:
+            host = host.lower().rstrip(".")
+            return host in self.names or f"*.{host.partition('.')[2]}" in self.names
+
+    def fault(self, now_s: float) -> str:
+        """Why clients refuse it now, whatever the name; empty if they do not."""
+        if now_s < self.begins_s:
+            return f"{self.path} is not valid before {_date(self.begins_s)}. Check the clock of this host"
+        return f"{self.path} expired on {_date(self.expires_s)}. Renew it" if now_s >= self.expires_s else ""
+
+    def expires_soon(self) -> bool:
+        return self.expires_s - time.time() < EXPIRES_SOON_S
+
+    def validity(self) -> str:
+        """In words, with what to do if it expires soon."""
+        text = f"{self.path} expires on {_date(self.expires_s)}"
+        return f"{text}. Renew it" if self.expires_soon() else text
+
+
+def read_certificate(configuration: NodeConfiguration) -> Certificate:
+    """What the files of the configuration hold. Raises `StartupError` if TLS cannot work with them."""
+    path = Path(configuration.tls_certificate)
+    key = Path(configuration.tls_key or path)
+    authority = Path(configuration.tls_client_ca) if configuration.tls_client_ca else None
+    try:
+        leaf = x509.load_pem_x509_certificates(_bytes(path, "tls_certificate"))[0]
+    except ValueError as error:
+        raise StartupError(f"tls_certificate {path} is not a certificate in PEM format: {error}") from None
+    _bytes(key, "tls_key")
+    if authority is not None:
+        _bytes(authority, "tls_client_ca")
+    return Certificate(
+        path,
+        _context(path, key, authority),
+        _names(leaf),
+        leaf.not_valid_before_utc.timestamp(),
+        leaf.not_valid_after_utc.timestamp(),
+    )
+
+
+def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    try:
+        # An empty password, or OpenSSL would ask for that of an encrypted key on the terminal.
+        context.load_cert_chain(path, key, password="")
+    except ssl.SSLError as error:
+        if error.reason == "KEY_VALUES_MISMATCH":
+            raise StartupError(f"the key in {key} does not belong to the certificate in {path}") from None
+        raise StartupError(
+            f"cannot use {path} with the key in {key}. Both must be in PEM format, and the key must not be encrypted "
+            f"({error.reason or error})"
+        ) from None
+    if authority is not None:
+        try:
+            context.load_verify_locations(authority)
+        except ssl.SSLError as error:
+            raise StartupError(f"tls_client_ca {authority} holds no CA certificate: {error.reason or error}") from None
+        context.verify_mode = ssl.CERT_OPTIONAL  # See `api/tls.py`.
+    return context
+
+
+def _names(leaf: x509.Certificate) -> tuple[str, ...]:
+    try:
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return ()
+    hosts = [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+    return (*hosts, *map(str, names.get_values_for_type(x509.IPAddress)))
+
+
+def _bytes(path: Path, setting: str) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise StartupError(f"cannot read {setting} {path}: {reason(error)}") from None
+
+
+def _date(at_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at_s))
+
+
+class ClientTls:
+    """TLS on the ports for clients, as configured. Raises `StartupError` if its files cannot be used."""
+
+    def __init__(self, configuration: NodeConfiguration) -> None:
+        self._configuration = configuration
+        self.optional = configuration.tls_optional
+        """Clients may connect without TLS, too."""
+        self._read = self._versions()
+        self.certificate = read_certificate(configuration)
+        """The newest one that can be used."""
+        self._warned_s = 0.0
+        self._following: asyncio.Task[None] | None = None
+
+    @classmethod
+    def configured(cls, configuration: NodeConfiguration) -> ClientTls | None:
+        """None if there is to be no TLS. Raises `StartupError`."""
+        return cls(configuration) if configuration.tls_certificate else None
+
+    def fault(self, client_address: str, http_address: str) -> str:
+        """Why clients that connect to these addresses refuse the certificate; empty if they do not."""
+        certificate = self.certificate
+        told = [split_address(address)[0] for address in (client_address, http_address)]
+        hosts = [told[0]] if is_loopback(told[1]) else list(dict.fromkeys(told))
+        others = [host for host in hosts if not certificate.is_for(host)]
+        fault = certificate.fault(time.time())
+        if others and not fault:
+            names = ", ".join(certificate.names) or "no host"
+            return (
+                f"{certificate.path} was issued for {names}, and clients connect to {' and '.join(others)}. Issue a "
+                "certificate that names it as well (subjectAltName)"
+            )
+        return fault
+
+    def obey(self, reloading: Reloading, resp: RespServer, http: HttpServer) -> None:
+        """Follow changes of the configuration."""
+
+        def apply(configuration: NodeConfiguration) -> None:
+            self.optional = configuration.tls_optional
+            if self.optional:
+                return
+            for client in [client for client in resp.connections.values() if not client.encrypted]:
+                client.close_after_replies()
+            for browser in [browser for browser in http.clients if not browser.encrypted]:
+                browser.force_close() if browser.between_requests() else browser.close()
+
+        reloading.apply.append(apply)
+        reloading.read_files.append(self.reload)
+
+    def reload(self) -> None:
+        """Use the files as they are now, if they can be used."""
+        self._read = self._versions()
+        try:
+            found = read_certificate(self._configuration)
+            if fault := found.fault(time.time()):
+                raise StartupError(fault)
+        except StartupError as error:
+            log.error("the certificate for clients was not changed: %s", error)
+            return
+        self.certificate = found
+        self._warned_s = 0.0
+        log.info("new connections use the new certificate: %s", found.validity())
+
+    def follow_files(self) -> None:
+        """From now on, take over changed files, and warn before the certificate expires."""
+        if self._following is None:
+            self._following = asyncio.create_task(self._follow())  # Ends with the loop.
+
+    async def _follow(self) -> None:
+        before = self._read
+        while True:
+            self._warn()
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            # On a thread, since a file system may hang.
+            now = await asyncio.to_thread(self._versions)
+            if now == before != self._read:
+                self.reload()
+            before = now
+
+    def _warn(self) -> None:
+        now_s, certificate = time.time(), self.certificate
+        if certificate.expires_soon() and now_s - self._warned_s >= _WARNING_INTERVAL_S:
+            self._warned_s = now_s
+            text = certificate.fault(now_s) or certificate.validity()
+            log.warning("%s: the node takes over the new file without a restart", text)
+
+    def _versions(self) -> list[tuple[int, int, int] | None]:
+        """What changes when one of the files does."""
+        settings = self._configuration
+        found: list[tuple[int, int, int] | None] = []
+        for name in filter(None, (settings.tls_certificate, settings.tls_key, settings.tls_client_ca)):
+            try:
+                status = Path(name).stat()
+                found.append((status.st_ino, status.st_size, status.st_mtime_ns))
+            except OSError:
+                found.append(None)
+        return found

@@ -1,0 +1,1 @@
+"""A running process: its output, signals, supervisor and event loop."""

@@ -1,0 +1,153 @@
+"""Which addresses a node has that is started with `--peers` or `--join`, as far as they are not configured.
+
+All hosts are started with the same list, so each node has to find itself in it. It is the entry that is named by
+`peer_advertise`, or whose host is an address of this machine, or a name of it. An address is this machine's if the
+kernel would reach it from that very address. The entry settles what was not configured:
+
+    others reach this node   by the entry, and on its host for clients
+    it listens               there if that is an address; on all interfaces if it is a name, which may lead anywhere
+
+A new node with `--join` takes the address from which this machine reaches the first member that it is told of.
+
+Rejected: listing the machine's interfaces (the standard library cannot); binding a socket to the address (hosts with
+`net.ipv4.ip_nonlocal_bind` can bind any).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+
+from msgspec.structs import replace
+
+from quorate.core.errors import StartupError
+from quorate.core.wire.address import join_address
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
+
+CLIENT_PORT = 7401
+PEER_PORT = 7601
+
+
+def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConfiguration:
+    """`configuration` with the addresses that follow from this machine's entry in `peers`, or from `join`.
+
+    Raises `StartupError` if none of the entries, or more than one, is this machine. A member that `is_new` no more
+    keeps its last addresses instead: it may have joined later, or names cannot be resolved yet.
+    """
+    if not configuration.peers:
+        return _towards_members(configuration) if is_new and configuration.join else configuration
+    try:
+        entry = own_entry(configuration)
+    except StartupError:
+        if is_new:
+            raise
+        return configuration
+    host, port = parse_address(entry, "peers")
+    listen_host = _listen_host(host)
+    listen = {
+        "peer": configuration.peer_listen or join_address(listen_host, port),
+        "client": configuration.client_listen or join_address(listen_host, CLIENT_PORT),
+        "http": configuration.http_listen,
+    }
+    return replace(_reached_at(host, configuration, listen), peer_advertise=entry)
+
+
+def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
+    hosts = [address for peer in configuration.join for address in _resolved(parse_address(peer, "join")[0])]
+    own = next(filter(None, map(_source, hosts)), "")
+    if not own or is_loopback(own):
+        return configuration
+    listen = {
+        "peer": configuration.peer_listen or join_address(own, PEER_PORT),
+        "client": configuration.client_listen or join_address(own, CLIENT_PORT),
+        "http": configuration.http_listen,
+    }
+    return _reached_at(own, configuration, listen)
+
+
+def _reached_at(host: str, configuration: NodeConfiguration, listen: dict[str, str]) -> NodeConfiguration:
+    """`configuration` with these addresses. Others are told `host` where the node listens on all interfaces."""
+    settings = {f"{what}_listen": text for what, text in listen.items()}
+    for what, text in listen.items():
+        if text and not getattr(configuration, f"{what}_advertise"):
+            listen_on, listen_port = parse_address(text, f"{what}_listen")
+            if is_wildcard(listen_on):
+                settings[f"{what}_advertise"] = join_address(host, listen_port)
+    return replace(configuration, **settings)
+
+
+def own_entry(configuration: NodeConfiguration) -> str:
+    """The entry of `peers` that is this machine; raises `StartupError`."""
+    entries = configuration.peers
+    listed = ", ".join(entries)
+    if configuration.peer_advertise:
+        if configuration.peer_advertise not in entries:
+            raise StartupError(
+                f"--peers does not have this node's --peer-advertise address {configuration.peer_advertise}: {listed}"
+            )
+        return configuration.peer_advertise
+    found = [entry for entry in entries if _is_here(entry, configuration.peer_listen)]
+    if len(found) > 1:
+        raise StartupError(
+            f"several entries of --peers are this machine: {', '.join(found)}. Say which one this node is, with "
+            "--peer-listen or --peer-advertise"
+        )
+    if not found:
+        raise StartupError(
+            f"no entry of --peers is an address or a name of this machine ({socket.gethostname()}): {listed}. Add it, "
+            "or choose an entry with --peer-advertise. To join a running cluster as a new node, use --join"
+        )
+    return found[0]
+
+
+def _is_here(entry: str, peer_listen: str) -> bool:
+    host, port = parse_address(entry, "peers")
+    addresses = _resolved(host)
+    if peer_listen:
+        listen_host, listen_port = parse_address(peer_listen, "peer_listen")
+        if listen_port != port:
+            return False
+        if not is_wildcard(listen_host):
+            return listen_host == host or any(address in _resolved(listen_host) for address in addresses)
+    return is_this_machine(host) or host.partition(".")[0] == socket.gethostname().partition(".")[0]
+
+
+def is_this_machine(host: str) -> bool:
+    """Is `host` an address of this machine, or a name that resolves to one?"""
+    return any(map(_is_own, _resolved(host)))
+
+
+def _resolved(host: str) -> list[str]:
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError:
+        return []
+    return [str(address[0]) for *_, address in found]
+
+
+def _is_own(address: str) -> bool:
+    return is_loopback(address) or _source(address) == address
+
+
+def _source(address: str) -> str:
+    """This machine's address on the way to `address`; empty if there is no way."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect((address, 9))  # Sends nothing.
+        except OSError:
+            return ""
+        return str(probe.getsockname()[0])
+
+
+def _listen_host(host: str) -> str:
+    """Where a node listens whose entry has this host."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        if host == "localhost":
+            return host
+        addresses = _resolved(host)
+        return "::" if addresses and all(":" in address for address in addresses) else "0.0.0.0"
+    return host if _is_own(host) else "::" if ":" in host else "0.0.0.0"

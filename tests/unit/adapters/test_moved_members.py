@@ -1,0 +1,27 @@
+"""Where members are looked for that are not where the ring says."""
+
+from __future__ import annotations
+
+from quorate.adapters.transport.moved_members import MeetingPlaces
+
+PLACES = ["a:1", "b:1", "c:1"]
+
+
+def test_every_other_attempt_goes_to_the_next_place() -> None:
+    meeting = MeetingPlaces(PLACES)
+    tried = [meeting.next(1, failures, ()) for failures in range(8)]
+    assert tried[::2] == [""] * 4, "the ring may be right"
+    assert sorted(tried[1:6:2]) == PLACES and tried[7] == tried[1]
+    assert MeetingPlaces([]).next(1, 1, ()) == ""
+
+
+def test_places_of_connected_members_are_left_out() -> None:
+    meeting = MeetingPlaces(PLACES)
+    assert {meeting.next(1, failures, ("a:1", "c:1")) for failures in (1, 3, 5)} == {"b:1"}
+    assert meeting.next(1, 1, PLACES) == ""
+
+
+def test_a_member_that_was_seen_somewhere_is_looked_for_there_once() -> None:
+    meeting = MeetingPlaces(PLACES)
+    meeting.saw(2, "c:1")
+    assert [meeting.next(number, 0, ()) for number in (1, 2, 2)] == ["", "c:1", ""]

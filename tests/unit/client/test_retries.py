@@ -1,0 +1,292 @@
+"""The retry policy, without any IO: what is retried, where, for how long, and whether the outcome told is true."""
+
+import hiredis
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.client.policy.pauses import Pauses
+from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.collection_commands import CounterCommands, SetCommands
+from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
+from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
+from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, QuorateError, Unavailable
+from quorate.core.limits import (
+    ATTEMPTS_PER_ROUND_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    RETRY_DELAY_MAX_MS,
+    RETRY_TOKENS_MAX,
+    RETRY_TOKENS_PER_S,
+)
+from quorate.core.ring.ring import Member, Ring
+
+TIMEOUT_MS = 1_000
+
+
+def router_of(nodes: int) -> Router[Node]:
+    members = [
+        Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, "", f"127.0.0.1:{7400 + n}", "") for n in range(1, nodes + 1)
+    ]
+    router: Router[Node] = Router(Node)
+    router.install(Ring("c" * 32, 1, members, [members[p % nodes].number for p in range(16)]))
+    return router
+
+
+def put() -> Command:
+    return put_command(b"carts", "alice", b"1", 10**18, None, None, None, None, None, False)
+
+
+def read() -> Command:
+    return get_command(b"carts", "alice", None)
+
+
+def start(command: Command, nodes: int = 3, budget: RetryBudget | None = None) -> tuple[Router[Node], Operation[Node]]:
+    router = router_of(nodes)
+    return router, Operation(router, budget or RetryBudget(), command, b"carts", TIMEOUT_MS, 0.0)
+
+
+def failure(kind: FailureKind, retry_after_ms: int = 0) -> AttemptFailure:
+    return AttemptFailure(kind, f"it was {kind.value}", retry_after_ms)
+
+
+def asked(operation: Operation[Node], now: float = 0.0) -> tuple[Node, float]:
+    """(the next node to ask, milliseconds to wait for it); there must be no pause before."""
+    node, limit_ms = operation.next(now)
+    assert node is not None
+    return node, limit_ms
+
+
+def ending(operation: Operation[Node], kinds: list[FailureKind], now: float = 1.0) -> QuorateError:
+    """The error that ends an operation whose attempts fail like `kinds`, the last kind for ever."""
+    with pytest.raises(QuorateError) as caught:
+        for index in range(1_000):
+            node, limit_ms = operation.next(now)
+            now += 1
+            if node is None:
+                now += limit_ms
+            else:
+                operation.failed(node, failure(kinds[min(index, len(kinds) - 1)]), limit_ms, now)
+    return caught.value
+
+
+def test_a_lost_read_is_retried_on_another_node() -> None:
+    _, operation = start(read())
+    first, attempt_ms = asked(operation)
+    operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
+    assert asked(operation, 1.0)[0] is not first, "at once"
+
+
+def test_a_lost_write_is_retried_with_the_same_bytes_and_then_unknown() -> None:
+    command = put()
+    _, operation = start(command)
+    first, attempt_ms = asked(operation)
+    operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
+    assert command.payload(100, 0).count(b"%d" % 10**18) == 1
+    error = ending(operation, [FailureKind.UNAVAILABLE])
+    assert isinstance(error, OutcomeUnknown), "a later 'not done' is no answer to the attempt that was lost"
+    assert "127.0.0.1:740" in str(error)
+
+
+def test_a_write_that_was_never_sent_is_unavailable() -> None:
+    _, operation = start(put())
+    error = ending(operation, [FailureKind.NOT_SENT])
+    assert type(error) is Unavailable
+    assert [str(error).count(f"127.0.0.1:740{n}") for n in (1, 2, 3)] == [1, 1, 1], "each reason is told once"
+
+
+def test_a_change_without_operation_id_is_not_retried_once_sent() -> None:
+    _, operation = start(bucket_command(b"carts", {"n": 1}))
+    node, attempt_ms = asked(operation)
+    with pytest.raises(OutcomeUnknown):
+        operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
+
+
+def test_an_unknown_outcome_names_the_next_step() -> None:
+    for change, words in (
+        (SetCommands(b"b", "k").add(("x",)), r"retry\(\) of this error repeats it"),
+        (CounterCommands(b"b", "k").increment(1), "look before you repeat it"),
+    ):
+        assert change.command is not None
+        _, operation = start(change.command)
+        node, attempt_ms = asked(operation)
+        with pytest.raises(OutcomeUnknown, match=words):
+            operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
+
+
+def test_a_change_without_operation_id_is_retried_if_not_sent() -> None:
+    _, operation = start(bucket_command(b"carts", {"n": 1}))
+    node, attempt_ms = asked(operation)
+    operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 1.0)
+    assert asked(operation, 1.0)[0] is not node
+
+
+def test_a_refusal_ends_a_call_at_once_with_the_nodes_words() -> None:
+    _, operation = start(put())
+    node, attempt_ms = asked(operation)
+    with pytest.raises(CallerError, match="w=9 is above n=3"):
+        operation.failed(node, hiredis.ReplyError("ERR w=9 is above n=3"), attempt_ms, 1.0)
+
+
+def test_a_refusal_after_a_lost_attempt_is_unknown() -> None:
+    _, operation = start(put())
+    assert isinstance(ending(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
+
+
+def test_an_overloaded_node_is_left_alone_for_as_long_as_it_says() -> None:
+    _, operation = start(put())
+    node, attempt_ms = asked(operation)
+    reply = hiredis.ReplyError("OVERLOADED retry-after-ms=70 too many requests")
+    operation.failed(node, reply, attempt_ms, 1.0)
+    assert operation.next(1.0) == (None, 70)
+    asked(operation, 71.0)
+
+
+def test_overload_that_lasts_until_the_deadline_is_told_as_such() -> None:
+    _, operation = start(put())
+    error = ending(operation, [FailureKind.OVERLOADED])
+    assert isinstance(error, Overloaded)
+
+
+def test_overload_past_the_deadline_is_told_at_once() -> None:
+    _, operation = start(put())
+    node, attempt_ms = asked(operation)
+    operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
+    with pytest.raises(Overloaded) as caught:
+        operation.next(1.0)
+    assert caught.value.retry_after_ms == 5000
+
+
+@pytest.mark.parametrize("reply", [7, None, [], "status", hiredis.ReplyError("STRANGE what")])
+def test_a_malformed_reply_to_a_write_is_never_called_not_done(reply: object) -> None:
+    command = put()
+    _, operation = start(command, nodes=1)
+    node, attempt_ms = asked(operation)
+    operation.failed(node, reply, attempt_ms, 1.0)
+    with pytest.raises(OutcomeUnknown):
+        operation.next(TIMEOUT_MS)
+
+
+def test_a_call_goes_on_in_rounds_with_growing_pauses_until_its_deadline() -> None:
+    _, operation = start(read(), nodes=2)
+    pauses, asked_at = [], []
+    now = 0.9
+    with pytest.raises(Unavailable, match="within 1000 ms"):
+        while True:
+            node, limit_ms = operation.next(now)
+            if node is None:
+                pauses.append(limit_ms)
+                now += limit_ms
+            else:
+                asked_at.append(now)
+                operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, now)
+    assert len(asked_at) == 2 * (len(pauses) + 1), "both nodes in each round"
+    assert pauses[:4] == sorted(pauses[:4]) and pauses[0] >= 25
+    assert 0.9 * TIMEOUT_MS < asked_at[-1] < TIMEOUT_MS, "the last round begins just before the deadline"
+
+
+def test_pauses_are_bounded_and_differ() -> None:
+    pauses = Pauses(REQUEST_TIMEOUT_MAX_MS)
+    found = [pauses.next_ms(1_000.0 + index / 100) for index in range(100)]
+    assert max(found) <= RETRY_DELAY_MAX_MS and min(found[6:]) >= RETRY_DELAY_MAX_MS / 2
+    assert len(set(found[6:])) > 90
+
+
+def test_of_many_nodes_some_are_asked_between_two_pauses() -> None:
+    _, operation = start(read(), nodes=100)
+    for _ in range(ATTEMPTS_PER_ROUND_MAX):
+        node, limit_ms = asked(operation)
+        operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, 0.0)
+    assert operation.next(0.0)[0] is None
+
+
+def test_after_unavailable_a_write_is_not_tried_on_nodes_in_doubt() -> None:
+    router, operation = start(put())
+    healthy, *others = router.nodes.values()
+    for other in others:
+        other.doubt(0.0)
+    for _ in range(3):
+        node, attempt_ms = asked(operation)
+        assert node is healthy, "a stopped node might do the write hours later"
+        operation.failed(node, failure(FailureKind.UNAVAILABLE), attempt_ms, 1.0)
+        assert operation.next(1.0)[0] is None
+
+
+def test_no_attempt_begins_after_the_deadline() -> None:
+    _, operation = start(put())
+    with pytest.raises(Unavailable):
+        operation.next(TIMEOUT_MS + 1.0)
+
+
+def test_one_silent_node_leaves_time_for_another() -> None:
+    router, operation = start(put())
+    for node in router.nodes.values():
+        for _ in range(100):
+            node.observe(5_000.0)
+    _, attempt_ms = asked(operation)
+    assert attempt_ms <= TIMEOUT_MS / 2
+
+
+def test_a_lone_node_gets_all_the_time() -> None:
+    _, operation = start(put(), nodes=1)
+    assert asked(operation)[1] == TIMEOUT_MS
+
+
+def test_what_asks_the_whole_cluster_is_given_half_the_time() -> None:
+    _, operation = start(status_command())
+    assert asked(operation)[1] == TIMEOUT_MS / 2
+
+
+def test_retries_are_a_tenth_of_the_calls_in_the_long_run() -> None:
+    budget = RetryBudget()
+    burst = sum(budget.spend(0.0) for _ in range(10 * RETRY_TOKENS_MAX))
+    assert burst == RETRY_TOKENS_MAX
+    budget.calls += 1_000
+    assert 99 <= sum(budget.spend(0.0) for _ in range(1_000)) <= 100
+    assert sum(budget.spend(3_000.0) for _ in range(1_000)) == 3 * RETRY_TOKENS_PER_S, "and a trickle"
+
+
+def test_without_a_token_a_call_waits_and_one_that_succeeds_gives_its_tokens_back() -> None:
+    budget = RetryBudget()
+    while budget.spend(0.0):
+        pass
+    _, waits = start(read(), budget=budget)
+    _, first = start(read(), budget=budget)
+    for operation in (waits, first):
+        node, attempt_ms = asked(operation)
+        operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 0.0)
+        node, attempt_ms = asked(operation)
+        operation.failed(node, failure(FailureKind.LOST), attempt_ms, 0.0)
+        assert operation.next(0.0)[0] is None, "only what was not sent is retried for nothing"
+    later = 1_000 / RETRY_TOKENS_PER_S
+    node, _ = asked(first, later)
+    assert waits.next(later)[0] is None
+    first.succeeded(node)
+    asked(waits, later)
+
+
+@given(
+    kinds=st.lists(st.sampled_from(FailureKind), min_size=1, max_size=8),
+    kind_of_call=st.sampled_from(["read", "put", "once"]),
+    nodes=st.integers(1, 4),
+)
+def test_the_outcome_is_true(kinds: list[FailureKind], kind_of_call: str, nodes: int) -> None:
+    """Brute force over sequences of failures: not done ⇔ no attempt that was made may have been done."""
+    command = {"read": read(), "put": put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
+    _, operation = start(command, nodes=nodes)
+    made: list[FailureKind] = []
+    now = 0.0
+    with pytest.raises(QuorateError) as caught:
+        while True:
+            node, limit_ms = operation.next(now)
+            assert 0 < limit_ms <= TIMEOUT_MS - now
+            if node is None:
+                now += limit_ms
+            else:
+                made.append(kinds[len(made) % len(kinds)])
+                now += 1
+                operation.failed(node, failure(made[-1]), limit_ms, now)
+    may_be_done = command.safety is not Safety.READ and any(kind in MAY_BE_DONE for kind in made)
+    assert isinstance(caught.value, OutcomeUnknown) == may_be_done
+    if command.safety is Safety.ONCE:
+        assert not any(kind in MAY_BE_DONE for kind in made[:-1])

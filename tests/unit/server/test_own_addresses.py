@@ -1,0 +1,111 @@
+"""Which entry of `--peers` is this machine, and which addresses follow from it."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+import pytest
+
+from quorate.core.errors import StartupError
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.settings.own_addresses import own_entry, settle_addresses
+
+ELSEWHERE = "198.51.100.7:7601"
+"""A documentation address (RFC 5737): no machine has it."""
+NAMES = {"db1": ["127.0.1.1"], "db1.example.com": ["127.0.1.1"], "db2": ["198.51.100.2"], "six": ["::1"]}
+
+
+@pytest.fixture(autouse=True)
+def names(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This machine is db1; as on Debian, its own name leads to a loopback address."""
+
+    def getaddrinfo(host: str, *_: Any, **__: Any) -> list[Any]:
+        if host[0].isdigit() or ":" in host:
+            return [(0, 0, 0, "", (host, 0))]
+        if host not in NAMES:
+            raise socket.gaierror("not known")
+        return [(0, 0, 0, "", (address, 0)) for address in NAMES[host]]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(socket, "gethostname", lambda: "db1")
+
+
+def configuration(*peers: str, **more: Any) -> NodeConfiguration:
+    return NodeConfiguration(peers=list(peers), **more)
+
+
+@pytest.mark.parametrize(
+    ("peers", "more", "entry"),
+    [
+        (("127.0.0.1:7601", ELSEWHERE), {}, "127.0.0.1:7601"),
+        (("db2:7601", "db1:7601"), {}, "db1:7601"),
+        (("db2:7601", "db1.cluster.local:7601"), {}, "db1.cluster.local:7601"),
+        (("127.0.0.1:7601", "127.0.0.1:7602"), {"peer_listen": "127.0.0.1:7602"}, "127.0.0.1:7602"),
+        (("127.0.0.1:7601", "127.0.0.1:7602"), {"peer_listen": "0.0.0.0:7602"}, "127.0.0.1:7602"),
+        (("127.0.0.1:7601", "127.0.0.2:7601"), {"peer_listen": "127.0.0.2:7601"}, "127.0.0.2:7601"),
+        (("db2:7601", ELSEWHERE), {"peer_advertise": ELSEWHERE}, ELSEWHERE),
+    ],
+)
+def test_a_node_finds_itself(peers: tuple[str, ...], more: dict[str, Any], entry: str) -> None:
+    assert own_entry(configuration(*peers, **more)) == entry
+
+
+@pytest.mark.parametrize(
+    ("peers", "more", "words"),
+    [
+        (("db2:7601", ELSEWHERE, "unknown:7601"), {}, r"address or a name of this machine \(db1\)"),
+        (("db1:7601", ELSEWHERE), {"peer_listen": "0.0.0.0:7602"}, "no entry of --peers"),
+        (("127.0.0.1:7601", "127.0.0.1:7602"), {}, "several entries of --peers are this machine: 127.0.0.1:7601, 127"),
+        (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not have this node's --peer-advertise address"),
+    ],
+)  # fmt: skip
+def test_a_node_that_is_not_there_or_more_than_once_is_told_so(
+    peers: tuple[str, ...], more: dict[str, Any], words: str
+) -> None:
+    settings = configuration(*peers, **more)
+    with pytest.raises(StartupError, match=words):
+        settle_addresses(settings, is_new=True)
+    assert settle_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
+
+
+@pytest.mark.parametrize(
+    ("entry", "more", "addresses"),
+    [
+        ("127.0.0.1:7611", {}, ["127.0.0.1:7611", "127.0.0.1:7611", "127.0.0.1:7401", "", "", ""]),
+        ("db1:7601", {}, ["0.0.0.0:7601", "db1:7601", "0.0.0.0:7401", "db1:7401", "", ""]),
+        ("six:7601", {}, ["[::]:7601", "six:7601", "[::]:7401", "six:7401", "", ""]),
+        (
+            "db1:7601",
+            {"client_listen": "127.0.0.1:9000", "http_listen": "0.0.0.0:9100", "peer_listen": "0.0.0.0:7601"},
+            ["0.0.0.0:7601", "db1:7601", "127.0.0.1:9000", "", "0.0.0.0:9100", "db1:9100"],
+        ),
+        (
+            ELSEWHERE,
+            {"peer_advertise": ELSEWHERE, "client_advertise": "db.example.com:1"},
+            ["0.0.0.0:7601", ELSEWHERE, "0.0.0.0:7401", "db.example.com:1", "", ""],
+        ),
+    ],
+)
+def test_addresses_follow_from_the_entry(entry: str, more: dict[str, Any], addresses: list[str]) -> None:
+    """A name may lead to any address, here or for others: the node listens on all."""
+    settled = settle_addresses(configuration(entry, "db2:7601", **more), is_new=True)
+    names = [f"{what}_{kind}" for what in ("peer", "client", "http") for kind in ("listen", "advertise")]
+    found = [getattr(settled, name) for name in names]
+    found[1] = found[1] or found[0]
+    assert found == addresses
+
+
+def test_a_new_node_is_where_it_reaches_the_members_from(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.server.settings.own_addresses._source", {"198.51.100.2": "198.51.100.9"}.get)
+    settings = NodeConfiguration(join=["unknown:7601", "db2:7601"])
+    settled = settle_addresses(settings, is_new=True)
+    assert (settled.peer_listen, settled.client_listen) == ("198.51.100.9:7601", "198.51.100.9:7401")
+    assert settle_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
+    given = NodeConfiguration(join=["db2:7601"], client_listen="127.0.0.1:7401", peer_listen="127.0.0.1:7601")
+    assert settle_addresses(given, is_new=True) == given
+    open_to_all = NodeConfiguration(join=["db2:7601"], http_listen="0.0.0.0:7501", client_listen="0.0.0.0:7402")
+    settled = settle_addresses(open_to_all, is_new=True)
+    assert (settled.http_advertise, settled.client_advertise) == ("198.51.100.9:7501", "198.51.100.9:7402")
+    local = NodeConfiguration(join=["127.0.0.1:7601"])
+    assert settle_addresses(local, is_new=True) == local
