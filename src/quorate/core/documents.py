@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from quorate.core.ring.losses import Loss
 from quorate.core.ring.ring import Member
 from quorate.core.ring.risks import Risk
 
@@ -90,6 +91,8 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the change cannot end without, and the way out."""
     warnings: list[str] = []
     """In the answer to a force: what is lost, and which buckets refuse requests until an operator acts."""
+    losses: list[Loss] = []
+    """In the answer to a force: the buckets that lose data."""
     members: list[dict[str, Any]] = []
     """`name`, `confirmed` (ring version), `filled` (null: it need not be), `partitions` to be filled,
     `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`, `seconds_left` (null: unknown),
@@ -235,6 +238,8 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """Why the change could not finish now, and what to do first."""
     consequences: list[str] = []
     """Of a region that comes or goes: what happens to its data and its clients."""
+    losses: list[Loss] = []
+    """The buckets that lose data with members that have stopped for good."""
 
 
 def hints_document(status: dict[str, Any]) -> dict[str, Any]:

@@ -28,6 +28,7 @@ class Placement:
 
     __slots__ = (
         "coordinates",
+        "copies",
         "fallbacks",
         "far",
         "hands_over",
@@ -60,6 +61,8 @@ class Placement:
         """Kept here by `put_plan`."""
         self.coordinates = joint.coordinates(self_number)
         self.stores = joint.stores(self_number)
+        self.copies = joint.copies
+        """The members of this region that keep a non-voting copy of a conflicts=none bucket."""
         self.others = tuple(number for number in joint.replicas if number != self_number)
         self.other_homes = tuple(number for number in joint.homes if number != self_number)
         self.far = joint.far
@@ -77,11 +80,24 @@ class Placement:
             # While the partition moves here from another region, nobody here knows what a write would replace.
             self.may_act_as_fallback &= any(region_of.get(number) == own for number in joint.replicas)
             self.neighbours = tuple(number for number in self.other_homes if region_of[number] == own)
-            if self.stores:  # One in each other region: its others are compared with the others here.
+            if self_number in joint.copies:
+                self._place_copy(joint, self_number)
+            elif self.stores:  # One in each other region: its others are compared with the others here.
                 place = joint.homes.index(self_number)
-                given_up = [number for homes in joint.given_up for number in homes]
+                given_up = [number for homes in joint.given_up for number in homes if number != self_number]
                 far = [homes[place % len(homes)] for homes in joint.far]
                 self.partners += tuple(dict.fromkeys([*far, *given_up]))
+
+    def _place_copy(self, joint: JointPlacement, self_number: int) -> None:
+        """This node keeps a non-voting copy. It compares it with the others in its region, with one member in each
+        other region, and with the members that a plan fills it from."""
+        self.neighbours = tuple([number for number in joint.copies if number != self_number])
+        elsewhere = [homes for homes in joint.far if self_number not in homes]
+        self.far = (*elsewhere, self.neighbours) if self.neighbours else tuple(elsewhere)
+        place = joint.copies.index(self_number)
+        far = [homes[place % len(homes)] for homes in [joint.homes, *elsewhere]]
+        sources = [number for number in joint.filling[0] if number != self_number] if joint.copy_change else []
+        self.partners = tuple(dict.fromkeys([*self.neighbours, *far, *sources]))
 
 
 class BucketView:

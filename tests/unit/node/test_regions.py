@@ -125,8 +125,9 @@ def test_one_region_decides_where_there_are_no_conflicts() -> None:
     nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
     assert nodes.values(AP[1], b"key") == [b"value"]
-    kept = keepers(nodes, b"key")
-    assert set(kept) <= set(EU) and len(kept) >= 2
+    cut_off(nodes, EU)
+    assert isinstance(nodes.put(EU[0], b"key", b"next"), PutResult)
+    assert isinstance(nodes.put(US[0], b"key", b"other"), Failure)
 
 
 def test_a_write_says_which_region_it_needs() -> None:

@@ -106,6 +106,8 @@ class Quorum(msgspec.Struct, frozen=True):
     """What it is on the side before, if the plan under way changes it."""
     regions: int = 0
     """Which regions keep these buckets (`regions.bits_of`)."""
+    copied: bool = False
+    """The other regions keep non-voting copies. Only for conflicts=none buckets."""
 
     @property
     def before(self) -> Quorum:
@@ -119,7 +121,7 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def scheme(self) -> Scheme:
-        return scheme_of(self.before.n, self.n, self.before.regions, self.regions)
+        return scheme_of(self.before.n, self.n, self.before.regions, self.regions, self.before.copied and self.copied)
 
     @property
     def overlaps(self) -> bool:

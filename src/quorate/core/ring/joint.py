@@ -25,6 +25,9 @@ Until its newcomers have connected (CONNECT), a plan has one side, the one befor
 Who may coordinate: the replicas of the side that is read (`coordinates`). A newcomer that is not filled would write
 over a value without having seen it. Who keeps records: all homes (`stores`).
 
+Non-voting copies of conflicts=none buckets (`copies`) store records and nothing else: they are in no side, so they are
+never read and never counted. A plan fills them like replicas.
+
 Invariants: `replicas` is never empty, has no member twice, and no two on one host if hosts are enough;
 fallbacks and homes are disjoint and together are all members, but for newcomers that are awaited.
 """
@@ -51,17 +54,27 @@ Scheme = int
 """What buckets have in common whose keys are placed alike: their n, and the regions that keep them. Of buckets for
 which a plan changes any of that, `scheme_of`."""
 _SHIFT: Final = 8
-assert REPLICAS_MAX < 1 << _SHIFT and REGIONS_MAX < _SHIFT
+_COPIED: Final = 1 << 2 * _SHIFT - 1
+"""In a bit that no n needs, because schemes are stored in four bytes."""
+assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
 
-def scheme_of(before: int, after: int, regions_before: int = ALL, regions_after: int = ALL) -> Scheme:
+def scheme_of(
+    before: int, after: int, regions_before: int = ALL, regions_after: int = ALL, copied: bool = False
+) -> Scheme:
     """The scheme of buckets that have `before` replicas on the one side of the plan and `after` on the other.
 
-    `regions_…`: the bits of the regions that keep them (`regions.bits_of`): of both sides, or `ALL`.
+    `regions_…`: the bits of the regions that keep them (`regions.bits_of`): of both sides, or `ALL`. `copied`: the
+    other regions keep non-voting copies, on both sides.
     """
     count = before if before == after else before << _SHIFT | after
     regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
-    return regions << 2 * _SHIFT | count
+    return regions << 2 * _SHIFT | count | (_COPIED if copied else 0)
+
+
+def is_copied(scheme: Scheme) -> bool:
+    """Do the regions that do not decide these buckets keep non-voting copies?"""
+    return bool(scheme & _COPIED)
 
 
 def _pair(bits: int) -> tuple[int, int]:
@@ -71,7 +84,7 @@ def _pair(bits: int) -> tuple[int, int]:
 
 def counts_of(scheme: Scheme) -> tuple[int, int]:
     """n on the side before, and on the side after."""
-    return _pair(scheme & (1 << 2 * _SHIFT) - 1)
+    return _pair(scheme & _COPIED - 1)
 
 
 def regions_kept(scheme: Scheme) -> tuple[int, int]:
@@ -101,7 +114,17 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """All homes, of all regions, in an order that is the same everywhere."""
     given_up: tuple[tuple[int, ...], ...] = ()
     """The replicas before in each region that gives the partition up, if this region serves its clients after the plan:
-    what they have acknowledged has to be here by then."""
+    what they have acknowledged has to be here by then. Also the non-voting copies in each region, if a majority of the
+    replicas before is lost."""
+    copies: tuple[int, ...] = ()
+    """The members of this region that keep a non-voting copy, on either side. They are in `far` and `keepers` too."""
+    copy_change: Change | None = None
+    """During a plan: (the members that this region's non-voting copies are filled from, the copies after the plan)."""
+
+    @property
+    def filling(self) -> Change:
+        """(the members that a plan fills this region from, the members that hold the partition after it)"""
+        return self.copy_change or (self.sides[0], self.sides[-1])
 
     @property
     def changing(self) -> bool:
@@ -113,7 +136,7 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
 
     def stores(self, number: int) -> bool:
         """Does this member keep the partition's records? If not, it hands over what it has and forgets it."""
-        return number in self.homes
+        return number in self.homes or number in self.copies
 
 
 class JointPlacements:
@@ -175,8 +198,9 @@ class JointPlacements:
         if found is None:
             found = self._pairs[scheme] = {}
             of_before, of_after = counts_of(scheme)
-            for region in [*self._kept_after(scheme), *self._giving_up(scheme)] if self.transition else []:
-                before_lists, after_lists = self._served(scheme, region)
+            regions = [*self._kept_after(scheme), *self._giving_up(scheme), *self._copying(scheme)[1]]
+            for region in regions if self.transition else []:
+                before_lists, after_lists = self._copy_lists(scheme, region) or self._served(scheme, region)
                 placed = Counter(
                     (before_lists.replicas(partition, of_before), after_lists.replicas(partition, of_after))
                     for partition in range(self.ring.partitions)
@@ -185,6 +209,21 @@ class JointPlacements:
                     pair = tuple(sorted(before)), tuple(sorted(after))
                     found[pair] = found.get(pair, 0) + count
         return found
+
+    def _copying(self, scheme: Scheme) -> tuple[list[str], list[str]]:
+        """The regions with non-voting copies, before and after."""
+        if not is_copied(scheme):
+            return [], []
+        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
+        return self._before.copying(n_before, before), self._after.copying(n_after, after)
+
+    def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
+        """The lists of a region's non-voting copies (before, after); None if it has none after the plan. A region that
+        had none before is filled from the deciding region."""
+        before, after = self._copying(scheme)
+        if region not in after:
+            return None
+        return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
         """The regions that keep these buckets after the plan; one for all of those that decide together."""
@@ -212,7 +251,7 @@ class JointPlacements:
         held: tuple[Counter[int], Counter[int]] = (Counter(), Counter())
         sides = zip(held, (self._before, self._after), counts_of(scheme), regions_kept(scheme), strict=True)
         for counter, lists, n, kept in sides:
-            for region in lists.keeping(n, kept):
+            for region in [*lists.keeping(n, kept), *(lists.copying(n, kept) if is_copied(scheme) else [])]:
                 for partition in range(self.ring.partitions):
                     counter.update(lists.of(region).replicas(partition, n))
         return held
@@ -223,7 +262,10 @@ class JointPlacements:
         read = before_lists.of(partition, of_before) if self.reads_before else after_lists.of(partition, of_after)
         if self.transition is None or self.connecting:
             far, keepers = self._elsewhere(partition, scheme, read.replicas)
-            return JointPlacement(read.replicas, (read.replicas,), read.replicas, read.fallbacks, far, keepers)
+            copies = self._near_copies(scheme, keepers, read.replicas)
+            return JointPlacement(
+                read.replicas, (read.replicas,), read.replicas, read.fallbacks, far, keepers, copies=copies
+            )
         before = before_lists.replicas(partition, of_before)
         after = after_lists.replicas(partition, of_after)
         homes = read.replicas
@@ -237,7 +279,27 @@ class JointPlacements:
         given_up: list[tuple[int, ...]] = []
         if self._region == self._after.keeping(of_after, regions_kept(scheme)[1])[0]:
             given_up = [self._before.of(one).replicas(partition, of_before) for one in self._giving_up(scheme)]
-        return JointPlacement(read.replicas, sides, homes, (*fallbacks, *last), far, keepers, tuple(given_up))
+            if 2 * sum(number in self.transition.stopped for number in before) > len(before):
+                given_up += [self._before.of(one).replicas(partition, of_before) for one in self._copying(scheme)[0]]
+        copy_change = None
+        if lists := self._copy_lists(scheme, self._region):
+            copy_change = lists[0].replicas(partition, of_before), lists[1].replicas(partition, of_after)
+        return JointPlacement(
+            read.replicas,
+            sides,
+            homes,
+            (*fallbacks, *last),
+            far,
+            keepers,
+            tuple(given_up),
+            self._near_copies(scheme, keepers, homes),
+            copy_change,
+        )
+
+    def _near_copies(self, scheme: Scheme, keepers: tuple[int, ...], homes: tuple[int, ...]) -> tuple[int, ...]:
+        if not is_copied(scheme):
+            return ()
+        return tuple(number for number in keepers if number not in homes and self._is_near(number))
 
     def _is_near(self, number: int) -> bool:
         """Is this member in the region of these placements?"""
@@ -250,8 +312,9 @@ class JointPlacements:
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
             return (), homes
-        keeping_before = self._before.keeping(n_before, before)
-        keeping_after = [] if self.connecting else self._after.keeping(n_after, after)
+        copying_before, copying_after = self._copying(scheme)
+        keeping_before = [*self._before.keeping(n_before, before), *copying_before]
+        keeping_after = [] if self.connecting else [*self._after.keeping(n_after, after), *copying_after]
         far: list[tuple[int, ...]] = []
         keepers: list[int] = []
         for region in self._regions:

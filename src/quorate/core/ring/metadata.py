@@ -32,8 +32,10 @@ from quorate.core.membership.ring_consensus import RING_BYTES_MAX, RingValue
 from quorate.core.ranges import Hash, Small, Text
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.regions import (
+    STABLE_QUORUMS_LEVEL,
     TOGETHER,
     bits_of,
+    deciding_bits,
     members_by_region,
     owners_by_region,
     regions_keeping,
@@ -91,15 +93,15 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         """n, r and w of every bucket for which anything was set, and of all others (`DEFAULTS`), which come first."""
         after, regions = self.buckets.all_properties(), regions_of(self.ring)
         transition = self.ring.transition
-        sizes = sizes_of(self.ring.members if transition is None else transition.after.members)
-        sizes_before = sizes if transition is None else sizes_of(transition.before.members)
-        if self.former is None and sizes == sizes_before:
-            return {name: _quorum_of(found, regions, sizes) for name, found in after.items()}
+        sizes = sizes_of(self.ring if transition is None else transition.after)
+        sizes_before = sizes if transition is None else sizes_of(transition.before)
+        if self.former is None and list(sizes.items()) == list(sizes_before.items()):
+            return {name: _quorum_of(found, regions, sizes, self.level) for name, found in after.items()}
         before = after if self.former is None else self.former.all_properties()
         found = {}
         for name in {**after, **before}:
-            quorum = _quorum_of(after.get(name, after[DEFAULTS]), regions, sizes)
-            former = _quorum_of(before.get(name, before[DEFAULTS]), regions, sizes_before)
+            quorum = _quorum_of(after.get(name, after[DEFAULTS]), regions, sizes, self.level)
+            former = _quorum_of(before.get(name, before[DEFAULTS]), regions, sizes_before, self.level)
             if quorum.regions != former.regions:
                 every = (1 << len(regions)) - 1
                 quorum = replace(quorum, regions=quorum.regions or every)
@@ -115,12 +117,16 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return self.buckets.with_quorums_of(self.former, several_regions=len(regions_of(self.ring)) > 1)
 
 
-def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int]) -> Quorum:
+def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int], level: int) -> Quorum:
     """`sizes`: of the regions on this side. Where several decide together, a majority of all their replicas does."""
     bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
+    copied = False
+    if properties.serialised and level >= STABLE_QUORUMS_LEVEL:
+        bits = deciding_bits(properties, sizes, regions)
+        copied = len(regions) > 1 and not properties.regions
     if bits & TOGETHER:
         r = w = majority(sum(min(n, sizes[region]) for region in regions_keeping(sizes, regions, n, bits)))
-    return Quorum(n, r, w, regions=bits)
+    return Quorum(n, r, w, regions=bits, copied=copied)
 
 
 def read_ring(ring: Ring) -> Ring:

@@ -29,7 +29,7 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.claim import EXTRA_MOVES_PER_CENT, claim_regions
-from quorate.core.ring.joint import JointPlacements, Scheme, counts_of
+from quorate.core.ring.joint import JointPlacements, Scheme, counts_of, is_copied
 from quorate.core.ring.lost import removal, shortage
 from quorate.core.ring.placement import check_members, check_ring
 from quorate.core.ring.regions import in_region, members_by_region, owners_by_region, tokens_by_member
@@ -367,6 +367,8 @@ def _warnings(
     """What is lost, for certain, with those that have stopped."""
     found = []
     for scheme in schemes:
+        if is_copied(scheme):
+            continue  # Other regions have copies: `losses.py` reports these buckets.
         orphaned = sum(
             count for (before, _), count in placements.changes(scheme).items() if all(one in stopped for one in before)
         )

@@ -10,7 +10,18 @@ from collections.abc import Iterator, Sequence
 
 from quorate.core.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
 from quorate.core.errors import CallerError
-from quorate.core.ring.regions import RegionalLists, bits_of, members_by_region, regions_of
+from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.regions import (
+    STABLE_QUORUMS_LEVEL,
+    RegionalLists,
+    bits_of,
+    deciding_bits,
+    members_by_region,
+    regions_keeping,
+    regions_of,
+    sizes_of,
+    with_first,
+)
 from quorate.core.ring.ring import Member, Ring, shown_region
 from quorate.core.ring.transition import Side
 
@@ -29,15 +40,61 @@ def members_in(members: Sequence[Member], region: str) -> list[Member]:
     return regions[region]
 
 
-def check_kept(ring: Ring, after: Side, table: BucketTable, stopped: bool = False) -> None:
+def is_renaming(ring: Ring, after: Side) -> bool:
+    """Does a member's region have another name on the side `after`?"""
+    before = {member.number: member.region for member in ring.members}
+    return any(before.get(member.number, member.region) != member.region for member in after.members)
+
+
+def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
+    """`after`, with a first region that can decide conflicts=none buckets.
+
+    The first region stays first unless it leaves or shrinks below their n. Then the next one with enough nodes takes
+    over, or else the largest.
+    """
+    counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
+    had, sizes = sizes_of(before), sizes_of(after)
+    first = next(iter(had))
+    if metadata.level < STABLE_QUORUMS_LEVEL or not counts or sizes.get(first, 0) >= had[first]:
+        return after
+    n = max(counts)
+    return with_first(after, max(sizes, key=lambda region: min(n, sizes[region])))
+
+
+def check_quorums(begun: ClusterMetadata) -> None:
+    """Raise `CallerError` if the plan that `begun` starts would give a conflicts=none key two quorums.
+
+    That can happen at the first feature level only, where nodes choose the deciding regions among those of both sides.
+    """
+    transition = begun.ring.transition
+    assert transition is not None, "a plan has begun"
+    if begun.level >= STABLE_QUORUMS_LEVEL:
+        return
+    regions, members = regions_of(begun.ring), members_by_region(transition.before.members)
+    for name, properties in begun.buckets.all_properties().items():
+        if not properties.serialised:
+            continue
+        n, sides = properties.n, [sizes_of(transition.before), sizes_of(transition.after)]
+        used = [regions_keeping(sizes, regions, n, bits_of(properties, regions)) for sizes in sides]
+        right = [regions_keeping(sizes, regions, n, deciding_bits(properties, sizes, regions)) for sizes in sides]
+        # Until the plan ends, nothing is decided without the replicas before it.
+        stopped = all(member.number in transition.stopped for region in used[0] for member in members[region])
+        if used != right and not stopped:
+            raise CallerError(
+                f"at feature level {begun.level}, this change could lose writes in {_named([name])}, because other"
+                " regions would decide them. First upgrade all nodes and run `quorate level raise`"
+            )
+
+
+def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
     """Raise `CallerError`, with the command to run first, if all regions that keep some bucket go. Where they have
     `stopped` for good, there is nothing left to move."""
-    lost = _lost(ring, after, table)
+    lost = _lost(present, after, table)
     if not lost:
         return
     name, properties, regions = lost[0]
     staying = members_by_region(after.members)
-    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named(lost)}"
+    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named([kept[0] for kept in lost])}"
     target, room = max(staying.items(), key=lambda found: len(found[1]))
     n = properties.n
     if len(room) < n:
@@ -51,22 +108,26 @@ def check_kept(ring: Ring, after: Side, table: BucketTable, stopped: bool = Fals
     raise CallerError(f"{text}. First run `quorate bucket set {which} regions={target or FOLLOW}`")
 
 
-def _lost(ring: Ring, after: Side, table: BucketTable) -> list[Kept]:
+def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kept]:
     """The buckets of which all regions that keep them go."""
     staying = members_by_region(after.members)
-    if all(region in staying for region in members_by_region(ring.members)):
+    if all(region in staying for region in members_by_region(present.ring.members)):
         return []
-    return [kept for kept in _kept(ring, table) if not any(region in staying for region in kept[2])]
+    return [
+        kept
+        for kept in _kept(present.ring, table, present.level >= STABLE_QUORUMS_LEVEL)
+        if not any(region in staying for region in kept[2])
+    ]
 
 
-def _named(lost: list[Kept]) -> str:
-    names = ["buckets with the defaults" if one == DEFAULTS else f"bucket '{_text(one)}'" for one, _, _ in lost]
+def _named(lost: list[bytes]) -> str:
+    names = ["buckets with the defaults" if one == DEFAULTS else f"bucket '{_text(one)}'" for one in lost]
     more = f" and {len(names) - BUCKETS_NAMED_MAX} more" if len(names) > BUCKETS_NAMED_MAX else ""
     return f"{', '.join(names[:BUCKETS_NAMED_MAX])}{more}"
 
 
 def check_unnamed(region: str, table: BucketTable) -> None:
-    """Raise `CallerError` if a bucket names this region, which is to get another name."""
+    """Raise `CallerError` if a bucket names this region, which is to get or to lose this name."""
     for name, properties in table.all_properties().items():
         if region in properties.region_names:
             which = "--defaults" if name == DEFAULTS else shlex.quote(_text(name))
@@ -81,8 +142,9 @@ def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
     return [_text(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
 
 
-def consequences(ring: Ring, after: Side, table: BucketTable) -> list[str]:
+def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
     """What the operator should know about each region that comes or goes, a sentence or two each."""
+    ring = present.ring
     before, then = members_by_region(ring.members), members_by_region(after.members)
     n = table.properties(DEFAULTS).n
     serving = shown_region(RegionalLists(ring, [*before]).keeping(n)[0])
@@ -105,9 +167,9 @@ def consequences(ring: Ring, after: Side, table: BucketTable) -> list[str]:
     gone = " and ".join(shown_region(region) for region in before if region not in then)
     if gone:
         staying = " and ".join(map(shown_region, then))
-        lost = _lost(ring, after, table)
+        lost = _lost(present, after, table)
         if lost:
-            found.append(f"Only {gone} had the data of {_named(lost)}. It is lost")
+            found.append(f"Only {gone} had the data of {_named([kept[0] for kept in lost])}. It is lost")
         data = "All other data" if lost else "All data"
         found.append(
             f"{data} stays in {staying}. Connect the clients in {gone} to another region before the nodes there stop"
@@ -115,12 +177,17 @@ def consequences(ring: Ring, after: Side, table: BucketTable) -> list[str]:
     return found
 
 
-def _kept(ring: Ring, table: BucketTable) -> Iterator[Kept]:
-    """Every bucket that has properties of its own, and the defaults, with the regions that keep them."""
+def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator[Kept]:
+    """Every bucket that has properties of its own, and the defaults, with the regions that keep them.
+
+    `with_copies`: the regions with non-voting copies count too.
+    """
     regions = regions_of(ring)
     lists = RegionalLists(ring, regions)
     for name, properties in table.all_properties().items():
-        yield name, properties, lists.keeping(properties.n, bits_of(properties, regions))
+        n, bits = properties.n, bits_of(properties, regions)
+        copied = with_copies and properties.serialised and not properties.regions
+        yield name, properties, [*lists.keeping(n, bits), *(lists.copying(n, bits) if copied else [])]
 
 
 def _text(name: bytes) -> str:

@@ -5,9 +5,12 @@ of that region alone. So a node that joins or leaves moves data in its own regio
 (`claim.py`).
 
 A region keeps the copies of a bucket as soon as it has n nodes. The clients of a smaller one are served by the first
-region that keeps them. A bucket may name its regions. One without conflicts is kept by a single region, whose replicas
-decide, and all others ask them; or, if it names several, a majority of the replicas in all of these decides, which
-takes a round trip between them.
+region that keeps them. A bucket may name its regions, and is then stored nowhere else.
+
+A conflicts=none bucket is decided by a majority of the replicas in the regions that it names, or in the first region if
+it names none that exists. Each side of a plan stores its own order of regions, and `deciding_bits` looks at one side
+only. So a plan starts with the quorums of the ring before it and ends with those of the ring after it, which the proof
+in `advance.py` needs. If the bucket names no region, the other regions keep non-voting copies.
 
 Where members name no region there is one, and all of this comes to the ring as it is.
 
@@ -19,7 +22,7 @@ copies (with the first node that fails it could not acknowledge a write any more
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final, TypeVar
 
@@ -33,6 +36,9 @@ from quorate.core.ring.ring import Member, Ring
 from quorate.core.ring.transition import Side, StagedRing
 
 RingT = TypeVar("RingT", Ring, Side)
+
+STABLE_QUORUMS_LEVEL: Final = 2
+"""From this feature level on, each side of a plan has its own deciding regions, and non-voting copies exist."""
 
 ALL: Final = 0
 """Stands for all regions where a set of them is named by its bits."""
@@ -48,9 +54,10 @@ def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
     return found
 
 
-def sizes_of(members: Sequence[Member]) -> dict[str, int]:
-    """How many members each region has."""
-    return {region: len(found) for region, found in members_by_region(members).items()}
+def sizes_of(side: Ring | Side) -> dict[str, int]:
+    """How many members each region has, in the side's order of regions."""
+    members = members_by_region(side.members)
+    return {region: len(members[region]) for region in {**owners_by_region(side), **members} if region in members}
 
 
 def owners_by_region(side: Ring | Side) -> dict[str, list[int]]:
@@ -114,15 +121,30 @@ def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
     return sum(bits) | TOGETHER if len(bits) > 1 else bits[0] if bits else 1
 
 
+def deciding_bits(properties: BucketProperties, side: Collection[str], regions: Sequence[str]) -> int:
+    """Which `regions` decide a conflicts=none bucket on one side of a plan. `side`: its regions, in its own order."""
+    if len(regions) == 1:
+        return ALL
+    named = properties.region_names
+    deciding = [region for region in side if region in named] or [next(iter(side))]
+    return sum(1 << regions.index(region) for region in deciding) | (TOGETHER if len(deciding) > 1 else 0)
+
+
+def with_first(side: Side, region: str) -> Side:
+    """The same members and owners, with `region` as the first region."""
+    owners = owners_by_region(side)
+    return Side(side.members, owners.pop(region), owners)
+
+
 def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bits: int = ALL) -> list[str]:
     """The regions that keep the buckets with `n` and these regions, in order; there is always one.
 
-    `sizes`: how many members each region has that is there; `regions`: all by which the bits go.
+    `sizes`: of one side, as `sizes_of` gives them; `regions`: all by which the bits go.
     """
-    here = [region for region in regions if region in sizes]
+    here = [region for region in sizes if region in regions]
     if len(here) == 1:
         return here
-    named = [region for place, region in enumerate(regions) if region in sizes and bits >> place & 1]
+    named = [region for region in here if bits >> regions.index(region) & 1]
     wanted = named or here
     large = [region for region in wanted if sizes[region] >= n]
     return large or wanted[:1]
@@ -152,7 +174,7 @@ class RegionalLists:
         """`regions`: as `regions_of` gives them, maybe with some that are not on this side."""
         self._ring = ring
         self._regions = regions
-        self._sizes = sizes_of(ring.members)
+        self._sizes = sizes_of(ring)
         self._lists: dict[str, PreferenceLists] = {}
         self._keeping: dict[tuple[int, int], list[str]] = {}
 
@@ -173,6 +195,11 @@ class RegionalLists:
         if found is None:
             found = self._keeping[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
         return found
+
+    def copying(self, n: int, bits: int) -> list[str]:
+        """The regions with room for non-voting copies of the buckets that the regions `bits` decide."""
+        deciding = self.keeping(n, bits)
+        return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 
     def serving(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | ListsTogether:
         """The lists by which the clients of `region` are served: its own, if it keeps the bucket."""

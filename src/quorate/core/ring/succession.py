@@ -26,9 +26,10 @@ from quorate.core.errors import CallerError
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.metadata import ClusterMetadata, quorums
 from quorate.core.ring.plan import PLAN_ID_DIGITS, Plan, plan_force, start
-from quorate.core.ring.regions import members_by_region
+from quorate.core.ring.region_changes import check_quorums, is_renaming, with_deciding_region
+from quorate.core.ring.regions import check_regions, members_by_region
 from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import abort, begin, connecting, next_stage, side_of
+from quorate.core.ring.transition import abort, begin, connecting, next_stage, side_of, steady_ring
 from quorate.core.ring.workers import by_host
 
 UNDER_WAY = "n, r and w cannot be changed while plan"
@@ -51,7 +52,7 @@ def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, Bu
     if copies <= table.copies:
         return plan, table
     table = replace(table, copies=copies)
-    return wished(quorums(ClusterMetadata(present.ring, table, present.buckets))), table
+    return wished(quorums(replace(present, buckets=table, former=present.buckets))), table
 
 
 def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
@@ -65,10 +66,16 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
 
 def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> ClusterMetadata:
     """What follows when `plan` is begun, after which `buckets` holds. Raises `CallerError`."""
-    wanted = ClusterMetadata(present.ring, buckets, present.buckets)
+    wanted = replace(present, buckets=buckets, former=present.buckets)
     changes = _has_sides(wanted)
+    if is_renaming(present.ring, plan.after):
+        # Two sides would take the old and the new name for two regions, and move clients between them.
+        return replace(present, ring=steady_ring(present.ring, plan.after))
+    plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
     # Where several regions decide together, one that comes or goes changes what a majority is.
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
+    check_regions(begun.ring.members)  # Those of both sides share the bits of a scheme.
+    check_quorums(begun)
     ring = connecting(start(present.ring, plan, staged=_has_sides(begun)))
     return replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
 
@@ -114,8 +121,11 @@ def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetada
     A plan under way ends with the side that is read, so a change of properties does too.
     """
     table = present.read_table()
-    ring, warnings = plan_force(present.ring, lost, quorums(ClusterMetadata(present.ring, table)))
-    return replace(present, ring=ring, buckets=table, former=None), warnings
+    ring, warnings = plan_force(present.ring, lost, quorums(replace(present, buckets=table, former=None)))
+    assert ring.transition is not None, "a force begins a plan"
+    found = replace(present, buckets=table, former=None)
+    after = with_deciding_region(found, ring.transition.before, ring.transition.after)
+    return replace(found, ring=replace(ring, transition=replace(ring.transition, after=after))), warnings
 
 
 def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
@@ -123,9 +133,9 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
     proof in `advance.py` rests on it."""
     was, now = before.ring.transition, after.ring.transition
     if now is None:
-        changes = _differ(ClusterMetadata(after.ring, before.read_table()), after)
+        changes = _differ(replace(after, buckets=before.read_table(), former=None), after)
     elif was is None:
-        changes = _differ(before, ClusterMetadata(before.ring, after.former or after.buckets))
+        changes = _differ(before, replace(before, buckets=after.former or after.buckets))
     else:
         changes = _differ(before, replace(after, ring=before.ring))
     if changes:

@@ -202,7 +202,8 @@ class Filling:
         if compared is None:
             return
         # Only who is read: a newcomer that is filled itself has nothing to tell (`core.ring.joint`).
-        if peer in self._view.placements_of(n)[partition].others or not self._view.is_near(peer):
+        placement = self._view.placements_of(n)[partition]
+        if peer in placement.others or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole
             if not self._compared:
                 self._ports.scheduler.call_soon(self._look_at_compared)
@@ -255,9 +256,11 @@ class Filling:
                 if placement.stores and placement.partners and not (awaited and awaited[0] not in out_of_reach):
                     sources = [peer for (peer, of), whole in compared.items() if of == n and whole]
                     lost = [*gone, *(peer for (peer, of), whole in compared.items() if of == n and not whole)]
-                    missing = sources_awaited(placement.replicas, sources, lost, out_of_reach, quorums)
+                    # A non-voting copy is filled within its region: the deciding region may be cut off.
+                    replicas = placement.copies if self._ports.number in placement.copies else placement.replicas
+                    missing = sources_awaited(replicas, sources, lost, out_of_reach, quorums)
                     if placement.far and not missing and not sources:  # The region has lost all of it: others have it,
-                        far = [peer for peer in placement.partners if peer not in placement.others]
+                        far = [peer for peer in placement.partners if peer not in replicas]
                         missing = [peer for peer in far if (peer, n) not in compared]  # if they have not lost it, too.
                     awaited = missing + awaited
             if partition in self._suspect and not patient:

@@ -246,7 +246,9 @@ class Handoff:
     def _message(self, number: int, member: int, stored_key: bytes, hint: Hint, timeout_ms: int) -> Message:
         """A replica in another region passes it on to the others there."""
         key = split_hint_key(stored_key)[1]
-        kind = Write if member in self._view.placement_of(key).homes else FarWrite
+        placement = self._view.placement_of(key)
+        passed_on = self._ports.number in placement.copies and member in placement.copies
+        kind = Write if member in placement.homes or passed_on else FarWrite
         return kind(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
     def _targets(self, home: int, stored_key: bytes, redirected: bool) -> list[int]:

@@ -28,6 +28,7 @@ from quorate.core.record import Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
 from quorate.core.register_values import RegisterValue, Result
 from quorate.core.registers import Majority, ballot_of, encode_register, is_majority, latest, register_of_peer
+from quorate.core.ring.joint import is_copied
 from quorate.core.store import Failure, FailureKind, PutRequest
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
@@ -54,6 +55,7 @@ class RegisterOperation:
         "_attempts",
         "_awaited",
         "_ballot",
+        "_body",
         "_bucket",
         "_coordinator",
         "_copies",
@@ -108,6 +110,8 @@ class RegisterOperation:
         """What the present proposal comes to."""
         self._sent = False
         """The present phase is accept."""
+        self._body = b""
+        """The record that was proposed last."""
         coordinator.load.in_flight += 1
 
     def start(self) -> None:
@@ -264,9 +268,16 @@ class RegisterOperation:
         if self._coordinator.view.version != self._version:
             self._begin()
         elif self._sent:
+            self._send_to_copies()
             self._answer()
         else:
             self._on_copies()
+
+    def _send_to_copies(self) -> None:
+        """The proposal is decided: send it to the non-voting copies in other regions, without waiting for them."""
+        bucket = self._bucket
+        if is_copied(bucket.scheme):
+            self._coordinator.far_copies.send(self._key, self._body, bucket.flags, bucket.placement_of(self._key))
 
     def _look_at_others(self) -> None:
         """Go on by another way if no majority can come of this phase."""
@@ -345,7 +356,7 @@ class RegisterOperation:
         """Store the proposal here, and then have the others accept it."""
         key = self._key
         self._open()
-        self._sent = True
+        self._sent, self._body = True, body
         if dot is not None:
             self._proposed.append((dot, self._results))
         number, votes = self._id, not self._registers.abstains(key)

@@ -112,10 +112,11 @@ class PlanFilling:
 
     def _is_turn_of(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
         """Is a placement, which was `compared` with others, to be compared with `peer` now?"""
-        first = self._peers.first_usable(placed.sides[-1])
-        nearby = any(map(self._view.is_near, placed.sides[0]))
+        before, after = placed.filling
+        first = self._peers.first_usable(after)
+        nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
         if nearby or first in (0, self._ports.number) or compared.get(first) or not self._waits_for_first:
-            return any(peer in before for before in _sources(placed))
+            return any(peer in sources for sources in _sources(placed))
         return peer == first
 
     def is_new_in(self, partition: int, n: int) -> bool:
@@ -123,7 +124,7 @@ class PlanFilling:
         compared = self.waiting.get((n, partition))
         if compared is None or any(compared.values()):
             return False
-        return self._ports.number not in self._view.joint.of(partition, n).sides[0]
+        return self._ports.number not in self._view.joint.of(partition, n).filling[0]
 
     def on_ring(self) -> None:
         """This node goes by a newer ring."""
@@ -157,7 +158,8 @@ class PlanFilling:
         for scheme in dict.fromkeys(quorum.scheme for quorum in view.quorums) if view.joint.moves else changed:
             for partition in range(view.ring.partitions):
                 placed = view.joint.of(partition, scheme)
-                if me in placed.sides[-1] and (scheme in changed or me not in placed.sides[0] or placed.given_up):
+                before, after = placed.filling
+                if me in after and (scheme in changed or me not in before or placed.given_up):
                     yield scheme, partition
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
@@ -206,7 +208,7 @@ class PlanFilling:
                 quorums = [found for found in view.quorums if found.scheme == scheme and (found.former or not stays)]
                 whole = [peer for peer, is_whole in compared.items() if is_whole]
                 lost = [*stopped, *(peer for peer, is_whole in compared.items() if not is_whole)]
-                if stays:
+                if stays or any(me in replicas for replicas in given_up):
                     (lost if hollow else whole).append(me)
                 awaited = sources_awaited(before, whole, lost, down, quorums, stays)
                 for replicas in given_up:
@@ -289,5 +291,7 @@ class PlanFilling:
 
 
 def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
-    """The replicas before: those that this region's clients read, and those of regions that give the partition up."""
-    return (placed.sides[0], *placed.given_up)
+    """The replicas before: those that this region's clients read, and those of regions that give the partition up.
+
+    See `JointPlacement` for non-voting copies."""
+    return (placed.filling[0], *placed.given_up)

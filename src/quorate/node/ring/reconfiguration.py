@@ -19,6 +19,7 @@ from quorate.core.errors import CallerError
 from quorate.core.messages import StatusRequest
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import scheme_of
+from quorate.core.ring.losses import Loss, loss_warnings, losses
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.plan import Plan, plan_join, plan_leave, plan_relocate, plan_rename, plan_replace, plan_weight
 from quorate.core.ring.region_changes import check_kept, check_unnamed, consequences, members_in
@@ -26,7 +27,7 @@ from quorate.core.ring.regions import tokens_by_member
 from quorate.core.ring.ring import Member
 from quorate.core.ring.risks import refused_for_good
 from quorate.core.ring.succession import forced, plan_with_copies, started, taken_back
-from quorate.core.ring.transition import Stage, StagedRing, move_member
+from quorate.core.ring.transition import Stage, StagedRing, move_member, side_of
 from quorate.core.ring.workers import called
 from quorate.core.store import Admin, Failure, MembershipChange
 from quorate.node.healing.anti_entropy import ranges_text
@@ -145,9 +146,13 @@ class Reconfiguration:
             return
 
         warnings: list[str] = []
+        at_risk: list[Loss] = []
 
         def make(present: ClusterMetadata) -> ClusterMetadata:
             after, warnings[:] = forced(present, numbers)
+            assert after.ring.transition is not None, "a force begins a plan"
+            at_risk[:] = losses(after, after.ring.transition.before, after.ring.stopped)
+            warnings.extend(loss_warnings(at_risk))
             for risk in refused_for_good(after):
                 bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
                 warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
@@ -156,6 +161,7 @@ class Reconfiguration:
         def answer(result: Admin | Failure) -> None:
             if isinstance(result, Admin) and warnings:
                 result.document["warnings"] = warnings
+                result.document["losses"] = msgspec.to_builtins(at_risk)
             reply(result)
 
         def go_on() -> None:
@@ -238,8 +244,10 @@ class Reconfiguration:
         found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
         if change.kind == "rename":
             check_unnamed(change.region or "", buckets)
+            if present.ring.further:  # A bucket that names a lost region would move without a plan.
+                check_unnamed(change.by, buckets)
         else:
-            check_kept(present.ring, found.after, buckets, change.stopped)
+            check_kept(present, found.after, buckets, change.stopped)
         return found, buckets
 
     def _planned(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
@@ -316,7 +324,8 @@ class Reconfiguration:
         flows = Counter((move.source, move.target) for move in plan.moves)
         n_after = buckets.properties(DEFAULTS).n
         scheme = scheme_of(defaults.n, n_after)
-        regional = consequences(view.ring, plan.after, buckets) if before.keys() != after.keys() else []
+        at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
+        regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         return {
             "id": plan.id,
             "kind": plan.kind,
@@ -344,7 +353,8 @@ class Reconfiguration:
                 }
                 for share in plan.shares
             ],
-            "warnings": plan.warnings,
+            "warnings": [*plan.warnings, *loss_warnings(at_risk)],
+            **({"losses": msgspec.to_builtins(at_risk)} if at_risk else {}),
             **({"consequences": regional} if regional else {}),
         }
 

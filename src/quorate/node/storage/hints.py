@@ -16,9 +16,10 @@ from quorate.core.errors import DamagedRecord, Overloaded
 from quorate.core.hints import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import prefix_end
 from quorate.core.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
-from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
+from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES_ALL
 from quorate.core.ports import Clock, Engine, Space
 from quorate.core.record import Actor, Record, encode_record, record_of_peer
+from quorate.core.registers import joined
 from quorate.node.storage.commit_queue import CommitQueue
 
 log = logging.getLogger(__name__)
@@ -90,7 +91,10 @@ class HintStore:
         stored_key = hint_key(home, key)
         old, old_bytes = self._read(stored_key)
         record = record_of_peer(body)
-        if old is not None:
+        if old is not None and flags & FLAG_REGISTER:
+            # A merge would drop the ballots, which alone order the copies of a conflicts=none key.
+            body = joined([old.hint.body, body])
+        elif old is not None:
             record = _merged(old.record, record)
             body = encode_record(record)
             if remembers(old.hint.actor, old.record.clock, record.clock):

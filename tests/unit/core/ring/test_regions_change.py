@@ -62,7 +62,7 @@ def test_plans_within_one_region_have_no_consequences_for_regions() -> None:
 
 
 def test_a_region_does_not_leave_as_long_as_it_alone_keeps_a_bucket() -> None:
-    cluster = MembershipCluster(6, regions=["eu", "us"])
+    cluster = MembershipCluster(6, regions=["eu", "us"], level=1)
     cluster.stock()
     leaving = MembershipChange("leave", region="eu")
     for changes in ({"regions": "eu"}, {"conflicts": "none"}):
@@ -152,9 +152,9 @@ def test_a_bucket_that_moves_to_another_region_says_so_until_it_is_there() -> No
     assert "becomes" not in now.becoming(now)
 
 
-@pytest.mark.parametrize("changes", [{"conflicts": "none"}, {"regions": "eu"}])
-def test_a_lost_region_is_removed_also_if_it_alone_kept_a_bucket(changes: dict[str, str]) -> None:
-    cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
+@pytest.mark.parametrize(("changes", "level"), [({"conflicts": "none"}, 1), ({"regions": "eu"}, 2)])
+def test_a_lost_region_is_removed_also_if_it_alone_kept_a_bucket(changes: dict[str, str], level: int) -> None:
+    cluster = MembershipCluster(9, regions=["eu", "us", "ap"], level=level)
     cluster.stock()
     set_bucket(cluster, b"locks", **changes)
     cluster.until_steady()
