@@ -26,8 +26,9 @@ BIN    := $(VENV)/bin
 # What a cluster needs, and what tests and checks need as well.
 INSTALLED := $(VENV)/.installed
 TOOLS     := $(VENV)/.tools
-# Workers of a test run: two for each core, because tests with real processes spend half their time waiting.
-JOBS   ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); [ "$$n" -gt 4 ] && echo 8 || echo $$((2 * n)))
+# Workers of a test run: two for each core, because tests with real processes spend half their time waiting. Six at
+# most, which the ports of tests/free_ports.py are enough for.
+JOBS   ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); [ "$$n" -gt 3 ] && echo 6 || echo $$((2 * n)))
 ARGS   ?=
 # Compiled code checks types at run time and handles signals, forks and recursion differently. So these tests run on
 # both builds: those of single modules, those that send bad input, and those of each interface on real processes.

@@ -1,4 +1,4 @@
-"""Compiles the hot modules of this checkout: `make compile`. With --background, `make run` and `make check` do it.
+"""Compiles the hot modules of this checkout: `make compile`. With --background, `make run` does it.
 
 It works on a copy of the sources in a folder of its own under build/, and moves the result into place in one step
 (`quorate._compiled`). So it can be stopped at any time, sources may change while it runs, and nodes can start.
