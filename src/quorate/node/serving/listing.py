@@ -16,6 +16,10 @@ If the prefix contains a `{tag}`, all keys are in one partition, and the walk vi
 read: in order, in either direction, with values. Where replicas agree on a key, its value is read from this node's own
 record, if it is one of them.
 
+In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas give no digest for
+a record that is not their vote, and they list deleted keys too: an undecided delete may hide a decided value. Every
+other key is read with a get, which settles it.
+
 Rejected:
 - one globally sorted listing: each page would have to visit all partitions;
 - values in the replicas' lists: nodes that are replicas do not need them, and clients send ranges to one of these.
@@ -58,6 +62,7 @@ from quorate.core.store import Failure, GetRequest, GetResult, KeysPage, KeysReq
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.serving.get_operation import NO_ROOM
 from quorate.node.serving.replica import Replica
+from quorate.node.storage.record_cache import Stored
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -65,8 +70,8 @@ if TYPE_CHECKING:
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
 """(partition, where in it to go on: at a key, or at the smallest byte string after one)"""
-Candidate = tuple[int, bytes, bool]
-"""(partition, key, do all replicas that were asked agree that it is live?)"""
+Candidate = tuple[int, bytes, int]
+"""(partition, key, the digest of the live record that all asked replicas hold, or else `UNKNOWN_DIGEST`)"""
 Found = dict[bytes, GetResult | None]
 """Keys that are live, with what they hold if that was asked for."""
 
@@ -109,6 +114,9 @@ class Listing:
         """In these results."""
         self._counted_bytes = 0
         """How much of that counts in the node's memory for clients."""
+        self._scanned: dict[bytes, Stored] = {}
+        """Storage key → the register that this node has listed. A proposal may replace it before the others answer."""
+        self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
         self._last_partition = coordinator.view.ring.partitions - 1
         self._partition = 0
@@ -178,6 +186,7 @@ class Listing:
         for bucket in coordinator.view.listed(self._request.bucket):
             placement = bucket.placements[partition]
             readable = placement.coordinates and not coordinator.filling.may_lack_keys(partition, bucket.scheme)
+            readable = readable and not self._replica.abstains(partition, self._request.bucket)
             chosen = [coordinator.ports.number] if readable else []
             chosen += coordinator.peers.nearest_first(placement.others, 0)
             chosen = [member for member in chosen if member not in self._silent]
@@ -227,12 +236,35 @@ class Listing:
             )
             if member == coordinator.ports.number:
                 try:
-                    gather.answers[member] = ScanReply(gather.id, Status.OK, self._replica.scan(message))
+                    scanned = self._replica.scan(message)
+                    self._keep_registers(scanned)
+                    gather.answers[member] = ScanReply(gather.id, Status.OK, scanned)
                 except StorageError:
                     coordinator.ports.count("scans_failed")
             else:
                 questions[member] = message
         gather.send(questions)
+
+    def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
+        """Keep the records that this node has just listed for a range, if there is room. Raises `StorageError`."""
+        coordinator, name = self._coordinator, self._request.bucket
+        self._release_registers()
+        if not (self._request.values and coordinator.view.bucket(name).serialised):
+            return
+        kept = {}
+        for listed in scanned:
+            for item in listed.keys:
+                key = storage_key(listed.partition, name, item.key)
+                if item.live and item.digest != UNKNOWN_DIGEST and (stored := coordinator.storage.records.read(key)):
+                    kept[key] = stored
+        size_bytes = sum(len(stored[2]) for stored in kept.values())
+        if coordinator.load.memory.begin_read(size_bytes):
+            self._scanned, self._scanned_bytes = kept, size_bytes
+
+    def _release_registers(self) -> None:
+        if self._scanned:
+            self._coordinator.load.memory.end_read(self._scanned_bytes)
+            self._scanned = {}
 
     def _merge(self, answers: Answers) -> None:
         """Merge what the replicas listed, partition by partition, as far as R of them got."""
@@ -264,39 +296,58 @@ class Listing:
             if len(whole) < len(asked):
                 break
             merged, end = merge_partition(whole, self._request.reverse)
-            candidates += [(partition, key, live) for key, live in merged]
+            candidates += self._candidates(partition, merged)
             reached = (partition + 1, b"") if end is None else self._after(partition, end)
             if end is not None or len(candidates) > room:
                 break
         assert reached is not None, "every replica lists at least the first partition that it was asked for"
         self._decide(candidates, reached)
 
+    def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
+        """The keys of `merged` that may be live."""
+        view = self._coordinator.view
+        if not view.has_registers:
+            return [(partition, item.key, item.digest) for item in merged if item.live]
+        candidates = []
+        for item in merged:
+            bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
+            # While the partition moves, a decision takes a majority of both sides, and only one side was asked.
+            if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
+                candidates.append((partition, item.key, UNKNOWN_DIGEST))
+            elif item.live:
+                candidates.append((partition, item.key, item.digest))
+        return candidates
+
     def _decide(self, candidates: list[Candidate], reached: Place) -> None:
         """Read the keys on which replicas differ, and with values all others as well; then take what the page holds."""
         found: Found = {}
         doubtful: list[bytes] = []
-        for index, (partition, key, agreed) in enumerate(candidates, start=1):
-            result = self._read_here(partition, key) if agreed and self._request.values else None
+        for index, (partition, key, digest) in enumerate(candidates, start=1):
+            agreed = digest != UNKNOWN_DIGEST
+            result = self._read_here(partition, key, digest) if agreed and self._request.values else None
             if not agreed or (result is None and self._request.values):
                 doubtful.append(key)
             elif result is None or result.found:
                 found[key] = result
             if index < len(candidates) and (
-                len(self._found) + len(found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
+                len(self._found) + len(found) >= self._limit
+                or len(doubtful) >= max(self._limit, LISTED_READS_MAX)
+                or self._read_bytes >= RANGE_BYTES_MAX
             ):
                 candidates, reached = candidates[:index], self._after(partition, key)
                 break
+        self._release_registers()
         self._read(doubtful, found, lambda: self._take(candidates, found, reached))
 
-    def _read_here(self, partition: int, key: bytes) -> GetResult | None:
-        """What this node's own record holds; None: others have to be asked."""
+    def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
+        """What this node's own record holds (a register only with the agreed `digest`); None: others have to be asked."""
         coordinator, name = self._coordinator, self._request.bucket
         if coordinator.ports.number not in self._asked[partition]:
             return None
         stored_key = storage_key(partition, name, key)
         try:
-            stored = coordinator.storage.records.read_written(stored_key)
-            if stored is None:
+            stored = self._scanned.get(stored_key) or coordinator.storage.records.read_written(stored_key)
+            if stored is None or (stored[0] != digest and coordinator.view.bucket(name).serialised):
                 return None
             record = decode_record(stored[2])
         except (StorageError, msgspec.DecodeError):
@@ -383,18 +434,16 @@ class Listing:
         self._answer(failure if (self._partition, self._next_key) == self._began else self._page())
 
     def _answer(self, result: KeysPage | Failure) -> None:
+        self._release_registers()
         self._coordinator.load.memory.end_read(self._counted_bytes)
         self._reply(result)
 
 
-def merge_partition(
-    lists: list[ScannedPartition], reverse: bool = False
-) -> tuple[list[tuple[bytes, bool]], bytes | None]:
-    """Merge what several replicas list of one partition: each key that may be live, with whether they agree that it is,
-    and the key up to which all have looked (None: to the end).
+def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
+    """Merge what several replicas list of one partition, and return the key up to which all have looked (None: to the
+    end). A merged key is live if any replica lists it so, and has `UNKNOWN_DIGEST` unless all list the same digest.
 
-    If a list is incomplete, nothing can be said of keys after its end; the merge stops at the earliest such end. What
-    is dead on each replica is dead in what they hold together.
+    If a list is incomplete, nothing can be said of keys after its end; the merge stops at the earliest such end.
     """
     ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
     end = (max(ends) if reverse else min(ends)) if ends else None
@@ -406,7 +455,9 @@ def merge_partition(
     merged = []
     for key in sorted(by_key, reverse=reverse):
         items = by_key[key]
-        if any(item.live for item in items):
-            digests = {item.digest: True for item in items}
-            merged.append((key, len(items) == len(lists) and len(digests) == 1 and UNKNOWN_DIGEST not in digests))
+        first = items[0]
+        if items.count(first) == len(lists):
+            merged.append(first)
+        else:
+            merged.append(ScannedKey(key, UNKNOWN_DIGEST, any(item.live for item in items)))
     return merged, end

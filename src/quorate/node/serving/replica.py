@@ -12,12 +12,13 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core import messages
+from quorate.core.buckets import DEFAULTS
 from quorate.core.causality.dotted_version_vectors import live_siblings, resolve_last_write_wins, sync
 from quorate.core.cells import live_cells
 from quorate.core.edits import edited
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
-from quorate.core.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key
+from quorate.core.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key, storage_key
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.core.messages import (
     FLAG_CHANGES_CELLS,
@@ -287,8 +288,8 @@ class Replica:
     def scan(self, message: Scan) -> list[ScannedPartition]:
         """The live keys asked for, partition by partition, until the limit or until enough has been looked at.
 
-        Where a list ends before its partition does, its last key is the last that was looked at, live or not. Raises
-        `StorageError`.
+        Where a list ends before its partition does, its last key is the last that was looked at, live or not. Deleted
+        keys of `conflicts=none` buckets are listed too, because the delete may be undecided. Raises `StorageError`.
         """
         self._storage.commits.flush()
         now_ms = message.now_ms or self._clock.wall_ms()
@@ -322,11 +323,18 @@ class Replica:
             if not is_storage_key(stored_key, self._partitions):
                 continue  # An earlier release has stored it, and no peer takes it for a key.
             found = self._look_at(bucket, stored_key, stored, now_ms)
-            dead = None if found.live else found
-            if found.live:
+            is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
+            if is_register and not self._is_vote(stored_key):
+                found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
+            dead = None if found.live or is_register else found
+            if dead is None:
                 keys.append(found)
-                budget.keys -= 1
+                budget.keys -= found.live
         return keys, True
+
+    def _is_vote(self, key: bytes) -> bool:
+        """True if the stored register is this node's durable vote, so that it counts towards a majority."""
+        return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
 
     def _look_at(self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int) -> ScannedKey:
         """Does a get find a value under this key? Of a damaged record nobody can say: the others are asked."""
@@ -347,6 +355,16 @@ class Replica:
             # Whole by its checksum, so it was stored like this; the sweep reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False)
 
+    def abstains(self, partition: int, bucket: bytes) -> bool:
+        """True if this node may have forgotten registers that a listing of `bucket` covers in `partition`."""
+        if not self._view.has_registers:
+            return False
+        names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]
+        return any(
+            self._view.bucket(name).serialised and self._storage.registers.abstains(storage_key(partition, name, b""))
+            for name in names
+        )
+
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
         if message.remaining_ms <= age_ms:
             self._count("expired_requests_dropped")
@@ -356,7 +374,10 @@ class Replica:
                 self._send(member, messages.ScanReply(message.id, Status.STALE_RING, []))
             return
         scheme = max([view.scheme for view in self._view.listed(message.bucket)])
-        if any(self._filling.may_lack_keys(position.partition, scheme) for position in message.positions):
+        if any(
+            self._filling.may_lack_keys(position.partition, scheme) or self.abstains(position.partition, message.bucket)
+            for position in message.positions
+        ):
             self._send(member, messages.ScanReply(message.id, Status.NOT_READY, []))
             return
         try:
