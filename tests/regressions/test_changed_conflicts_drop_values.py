@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Admin, PutResult
 from tests.regressions.held_messages import HoldingCluster
@@ -37,8 +38,14 @@ def test_a_hint_from_before_drops_no_sibling(here: bool) -> None:
     cluster.kill(home)
     put(cluster, homes[0], b"first", w=3)
     assert cluster.hints() == {holder: {home: 1}}
+    [(stored_key, stored)] = cluster.nodes[holder].storage.hints.page(home, b"", 1)
     cluster.come_back(home)
+    cluster.heal(introduced=True)
     set_conflicts(cluster, "siblings")
+    # A change delivers its hints now, but one by an earlier release may have left them.
+    cluster.cut(home, holder)
+    hint = unpack_hint(stored_key, stored)
+    cluster.nodes[holder].storage.hints.keep(home, split_hint_key(stored_key)[1], hint.body, hint.flags, 0)
     put(cluster, homes[0], b"second", w=3)
     if here:
         changes = {"n": "5", "r": "3", "w": "3"}

@@ -188,6 +188,12 @@ class BucketTable(msgspec.Struct, frozen=True):
     """For all buckets, as far as they say nothing else."""
     buckets: dict[bytes, BucketSettings] = {}
     """Bucket → what was set for it."""
+    converts: bytes | UnsetType = UNSET
+    """Only in the table from before a plan, from feature level 2: the bucket, or `DEFAULTS`, whose `conflicts` the plan
+    changes (`core.conversion`)."""
+
+    def settings(self, bucket: bytes) -> BucketSettings:
+        return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)
 
     def properties(self, bucket: bytes) -> BucketProperties:
         """What holds for `bucket`, or (`DEFAULTS`) for all that say nothing else."""
@@ -224,15 +230,16 @@ class BucketTable(msgspec.Struct, frozen=True):
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
         """This table with all that `other` says of n, r, w and regions.
 
-        Where a majority does not have each write by `other`, a majority cannot decide the next one: a bucket that is to
-        have no conflicts has them until then. So has one of several regions, of which a single one is to decide.
+        The bucket that `other` converts keeps its `conflicts` too. So does one that gets `conflicts=none` while a
+        majority of the replicas may lack a write, or while several regions keep it.
         """
 
         def settings(name: bytes, mine: BucketSettings, theirs: BucketSettings) -> BucketSettings:
             found = mine.with_quorum_of(theirs)
             before = other.properties(name)
-            waits = self.properties(name).serialised and (
-                not before.asks_majorities or (several_regions and not before.serialised)
+            waits = name == other.converts or (
+                self.properties(name).serialised
+                and (not before.asks_majorities or (several_regions and not before.serialised))
             )
             return msgspec.structs.replace(found, conflicts=theirs.conflicts, strict=theirs.strict) if waits else found
 

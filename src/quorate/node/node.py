@@ -111,13 +111,13 @@ class Node:
             rings,
             storage,
             filling,
+            self.replica,
             own,
             software,
             on_departed,
             self.newcomers.on_member,
         )
         self._make_background_work()
-        self._stopped = False
         self._forwards_seen: dict[tuple[int, int], bool] = {}
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
@@ -153,6 +153,7 @@ class Node:
         self._stopped = True
         self.anti_entropy.stop()
         self.sweep.stop()
+        self.ring_service.conversion.stop()
         self.missed.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
@@ -392,6 +393,7 @@ class Node:
             ring_service.out_of_touch,
             self.readiness.lacking,
         )
+        self._stopped = False
 
     def _register_handlers(self) -> None:
         on_reply = self.peers.dispatch.on_reply

@@ -13,13 +13,14 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from quorate.core import messages
-from quorate.core.buckets import DEFAULTS, BucketProperties
+from quorate.core.buckets import DEFAULTS, BucketProperties, majority
 from quorate.core.keyspace import ALL_BUCKETS, split_storage_key
 from quorate.core.messages import FLAG_REGISTER
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacement, JointPlacements, Scheme, changes_nothing
 from quorate.core.ring.metadata import ClusterMetadata, read_ring
 from quorate.core.ring.regions import TOGETHER, region_of, regions_of
+from quorate.core.ring.succession import converted_bucket
 from quorate.core.ring.transition import Side, StagedRing, side_of
 
 
@@ -104,6 +105,7 @@ class BucketView:
     """A bucket's properties, as the hot path wants them."""
 
     __slots__ = (
+        "converting",
         "every_region",
         "flags",
         "last_write_wins",
@@ -130,6 +132,8 @@ class BucketView:
         self.placements = placements
         self.n = max(properties.n, read.r)
         """As many replicas can answer a read."""
+        self.converting = False
+        """True while a plan prepares another `conflicts` (`core.conversion`)."""
         self.strict = properties.strict
         self.r = read.r if read.regions & TOGETHER else properties.r
         self.w_of_sides = (quorum.before.w, quorum.w)
@@ -152,10 +156,16 @@ class BucketView:
             | (FLAG_REGISTER if self.serialised else 0)
         )
 
+    def begin_conversion(self, quorum: Quorum) -> None:
+        """From now on a write needs a majority of the replicas at least, and no fallback counts."""
+        self.converting = True
+        self.w_of_sides = (max(quorum.before.w, majority(quorum.before.n)), max(quorum.w, majority(quorum.n)))
+        self.w = max(self.w_of_sides)
+
     def is_strict(self, placement: Placement) -> bool:
         """Do only homes count for a write, and no fallbacks? If each region has to have it, also while clients are
         handed over: the fallbacks are in the region that they leave."""
-        return self.strict or (self.every_region and placement.hands_over)
+        return self.strict or self.converting or (self.every_region and placement.hands_over)
 
     def placement_of(self, key: bytes) -> Placement:
         """By the storage key of a record; `IndexError` if it is none."""
@@ -239,6 +249,12 @@ class ClusterView:
         defaults = properties[DEFAULTS]
         self._views = {name: self._view(properties.get(name, defaults), quorum) for name, quorum in quorums.items()}
         self._default_view = self._views[DEFAULTS]
+        self.converting = converted_bucket(metadata)
+        """The bucket, or `DEFAULTS`, that is being prepared for another `conflicts`; None if there is none."""
+        for name, view in self._views.items() if self.converting is not None else ():
+            changes = view.properties.conflicts != metadata.buckets.properties(name).conflicts
+            if changes and self.converting in (name, DEFAULTS):
+                view.begin_conversion(quorums[name])
         self.has_registers = any(view.serialised for view in self._views.values())
         """Is there a bucket without conflicts?"""
         self.registers_synced = all(view.synced for view in self._views.values() if view.serialised)

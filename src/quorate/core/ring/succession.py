@@ -6,6 +6,7 @@ The ring's own part of it is in `transition.py`. Here the buckets' n, r and w go
     nothing of n, r and w changes     one version; also while a plan is under way
     they change for some bucket       a plan whose sides have the same members and owners, and other properties
     members come, and `copies` rises  one plan for both, so that data moves once
+    `conflicts` changes, with data    a plan of the same kind (`core.conversion`)
 
 So whatever was asked for, an operator sees one kind of plan, and can abort it while it reads the side before.
 
@@ -34,6 +35,9 @@ from quorate.core.ring.workers import by_host
 
 UNDER_WAY = "n, r and w cannot be changed while plan"
 """How a refusal begins that only has to do with the moment."""
+
+CONVERSION_LEVEL = 2
+"""The feature level from which a plan can change `conflicts`."""
 
 Wished = Callable[[Sequence[Quorum]], Plan]
 """The plan that makes a change, if buckets have these quorums after it."""
@@ -92,16 +96,48 @@ def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetad
     """
     ring = present.ring
     wanted = replace(present, ring=replace(ring, version=ring.version + 1), buckets=buckets)
-    if not _differ(present, wanted):
-        return wanted
+    return _planned(present, buckets, present.buckets) if _differ(present, wanted) else wanted
+
+
+def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
+    """The plan that leads to `buckets`, in which `bucket` has another `conflicts`. Raises `CallerError`."""
+    if present.level < CONVERSION_LEVEL:
+        raise CallerError(f"this change needs feature level {CONVERSION_LEVEL}: run `quorate level raise`")
+    return _planned(present, buckets, replace(present.buckets, converts=bucket))
+
+
+def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
+    """The bucket, or `DEFAULTS`, that keeps its old `conflicts` until the plan under way has converted it."""
+    transition, former = metadata.ring.transition, metadata.former
+    if transition is None or former is None or former.converts is msgspec.UNSET or not transition.reads_before:
+        return None
+    return former.converts
+
+
+def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> None:
+    """Raise `CallerError` if `buckets` would disturb the conversion under way, or the return from it."""
+    converted, transition = converted_bucket(present), present.ring.transition
+    if converted is None or transition is None:
+        return
+    names = [DEFAULTS, *present.buckets.buckets, *buckets.buckets] if converted == DEFAULTS else [DEFAULTS, converted]
+    for before, after in [(present.buckets.settings(name), buckets.settings(name)) for name in names]:
+        if (before.conflicts, before.strict) != (after.conflicts, after.strict):
+            raise _under_way(transition.plan, "conflicts, strict, ")
+
+
+def _under_way(plan: str, more: str = "") -> CallerError:
+    return CallerError(f"{more}{UNDER_WAY} {plan} is under way: wait until `quorate transfers` shows none, or abort it")
+
+
+def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
+    """The first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
+    ring = present.ring
     if ring.transition is not None:
-        raise CallerError(
-            f"{UNDER_WAY} {ring.transition.plan} is under way: wait until `quorate transfers` shows none, or abort it"
-        )
+        raise _under_way(ring.transition.plan, "" if former.converts is msgspec.UNSET else "conflicts, ")
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])
-    return replace(present, ring=begun, buckets=buckets, former=present.buckets)
+    return replace(present, ring=begun, buckets=buckets, former=former)
 
 
 def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:

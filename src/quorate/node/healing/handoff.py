@@ -259,6 +259,8 @@ class Handoff:
         placement = self._view.placement_of(key)
         if int.from_bytes(key[:2], "big") in self._filling.held_back:
             return []
+        if self._view.is_member and self._view.bucket_of(key).converting:
+            return []  # `node.ring.conversion` sends it to all replicas.
         if not self._view.is_member and not (home in placement.keepers and self._peers.usable(home)):
             return [member for member in placement.homes if self._peers.usable(member)]
         if home not in placement.keepers:

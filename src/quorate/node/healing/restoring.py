@@ -18,6 +18,7 @@ import msgspec
 
 from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.conversion import settled
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.core.limits import (
@@ -120,7 +121,7 @@ class Restoring:
     async def _take(self, records: Sequence[RestoredRecord]) -> Admin | Failure:
         await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
         try:
-            writes = [_Restored(self._view, record) for record in records]
+            writes = [_Restored(self._view, record, self._ports.clock.wall_ms()) for record in records]
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
         stored = await together(self._stored(write) for write in writes)
@@ -177,7 +178,7 @@ class _Restored:
 
     __slots__ = ("body", "bucket", "key", "placement")
 
-    def __init__(self, view: ClusterView, restored: RestoredRecord) -> None:
+    def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
         name, key, body = restored
         record = decode_record(body)
@@ -185,7 +186,9 @@ class _Restored:
             body = encode_record(record)  # Ballots count in the cluster that gave them.
         self.bucket: BucketView = view.bucket(name)
         if self.bucket.last_write_wins and len(record.siblings) > 1:
-            body = encode_record(resolve_last_write_wins(record))
+            body = encode_record(resolve_last_write_wins(settled(record, "siblings", now_ms)))
+        elif (self.bucket.serialised or self.bucket.converting) and len(record.siblings) > 1:
+            body = encode_record(settled(record, "siblings", now_ms))
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
         self.placement: Placement = self.bucket.placements[partition]
         self.key = storage_key(partition, name, key)

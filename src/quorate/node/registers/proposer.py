@@ -132,6 +132,8 @@ class RegisterOperation:
             self._fail("unavailable", "the key has moved to other nodes; repeat the request")
             return
         self._sides = placement.sides or (placement.homes,)
+        if bucket.converting:  # Every replica must accept, so that none keeps a proposal that has lost.
+            self._sides = tuple([(member,) for member in placement.homes])
         if coordinator.fence.reason:
             self._fail("unavailable", f"this node is fenced: {coordinator.fence.reason}")
             return
@@ -423,7 +425,12 @@ class RegisterOperation:
 
     def _lack(self, missing: Iterable[int]) -> None:
         names = ", ".join(self._coordinator.peers.names(sorted(set(missing))))
-        self._fail("unavailable", f"a majority of the key's replicas is needed, and cannot be reached: {names}")
+        needed = (
+            "conflicts is being changed, so every replica"
+            if self._bucket.converting
+            else "a majority of the key's replicas"
+        )
+        self._fail("unavailable", f"{needed} is needed, and cannot be reached: {names}")
 
     def _fail(self, kind: FailureKind, message: str) -> None:
         if self._proposed:

@@ -5,6 +5,9 @@ Most properties hold with the next version of the ring. n, r and w of a bucket g
 there is. So the reply comes when the change is in force everywhere in reach; or after `PATIENCE_MS`, saying what the
 properties are to become.
 
+`conflicts` changes with the next version if the bucket is empty. Otherwise it takes a plan, which needs every member
+(`core.conversion`).
+
 Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
 refused by the name of that plan.
 """
@@ -12,6 +15,7 @@ refused by the name of that plan.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from quorate.core.buckets import DEFAULTS, BucketTable
@@ -21,20 +25,31 @@ from quorate.core.messages import StandingAsk
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.regions import nodes_of_largest, regions_of
-from quorate.core.ring.succession import with_buckets, with_changes
+from quorate.core.ring.succession import (
+    CONVERSION_LEVEL,
+    check_beside_conversion,
+    converting,
+    with_buckets,
+    with_changes,
+)
 from quorate.core.store import Admin, Failure
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, answers, pause, run
 from quorate.node.ports import Ports
+from quorate.node.ring.bucket_survey import Survey, survey
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.obstacles import no_majority
+from quorate.node.ring.obstacles import no_majority, removal_of
+from quorate.node.serving.replica import Replica
+from quorate.node.storage.hints import HintStore
 from quorate.node.view import ClusterView
 
 PATIENCE_MS: Final = 1_000.0
 """For the plan that changes the properties, and before that for another one to come to its end …"""
 ROUND_TRIPS: Final = 8
 """… and so many times the way to the farthest member and back, which its stages and their votes take."""
+CONVERSION_PATIENCE_MS: Final = 2_500.0
+"""Added for a change of `conflicts`, which programs use immediately. Clients wait 5 s for the reply."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
@@ -45,8 +60,17 @@ class BucketChanges:
     """The bucket table of this cluster, changed from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, decisions: RingDecisions
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        replica: Replica,
+        hints: HintStore,
     ) -> None:
+        self._replica = replica
+        self._hints = hints
         self._ports = ports
         self._view = view
         self._peers = peers
@@ -63,10 +87,8 @@ class BucketChanges:
     async def _set(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
         way_ms = self._peers.patience_ms(self._view.other_numbers)
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS + ROUND_TRIPS * way_ms
-
-        def changed(present: ClusterMetadata) -> ClusterMetadata:
-            return with_buckets(present, _table(present, bucket, changes))
-
+        if "conflicts" in changes:
+            ends_ms += CONVERSION_PATIENCE_MS
         try:
             if bucket != DEFAULTS:
                 check_bucket_name(bucket)
@@ -79,20 +101,61 @@ class BucketChanges:
             return stuck
         while True:
             version = self._view.version
+            found = await self._survey(bucket, changes)
+            if found is not None and (refusal := self._refusal(bucket, changes, found)):
+                return refusal
+            changed = partial(_following, bucket, changes, found)
             failure = self._conflict(changed) or await self._decisions.decided(changed)
             if failure is None:
                 break
             if failure.kind != "caller" or not await self._newer(version, ends_ms):
                 return failure
         plan = self._view.ring.transition
+        if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
+            plan = None  # The plan under way is about something else.
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
         await known_everywhere(self._ports, self._view, self._peers, self._view.version)
-        found = self._view.metadata.buckets.properties(bucket)
-        if any(getattr(found, name) != getattr(wanted, name) for name in changes):
+        decided = self._view.metadata.buckets.properties(bucket)
+        if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
             return Failure("unknown", "the change was decided, and has been taken back or changed again since")
         return Admin(self.document(bucket))
+
+    def _converting_to(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable | None:
+        """The table after `changes`, if they are valid and change `conflicts`."""
+        present = self._view.metadata
+        try:
+            table = _table(present, bucket, changes)
+        except CallerError:
+            return None
+        return table if _converts(present, table, bucket) else None
+
+    async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
+        """What the members hold of the bucket, if `changes` depend on that."""
+        if self._converting_to(bucket, changes) is None:
+            return None
+        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
+        while True:
+            found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
+            plan_is_possible = not found.absent and self._view.metadata.level >= CONVERSION_LEVEL
+            if found.empty is not None or plan_is_possible or self._ports.clock.monotonic_ms() >= ends_ms:
+                return found
+            await pause(self._ports, ASK_TIMEOUT_MS)
+
+    def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
+        """Why `conflicts` cannot change now, with the way out."""
+        present, table = self._view.metadata, self._converting_to(bucket, changes)
+        if table is None or _is_harmless(present, table, bucket, found):
+            return None
+        if present.level < CONVERSION_LEVEL and not found.empty:
+            text = f"changing conflicts of a bucket that may hold data needs feature level {CONVERSION_LEVEL}"
+            return Failure("caller", f"{text}. Upgrade all nodes, run `quorate level raise`, and repeat the command")
+        if not found.absent:
+            return None
+        names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
+        text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
+        return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
 
     def _conflict(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Failure | None:
         """What speaks against `change` as far as this node knows."""
@@ -159,6 +222,40 @@ def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, 
     if quorum.regions != other.regions:
         found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
     return found
+
+
+def _following(
+    bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
+) -> ClusterMetadata:
+    """The next version after `changes`, which may begin a plan. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    if not _converts(present, table, bucket):
+        return with_buckets(present, table)
+    if found is None:
+        raise CallerError("conflicts was changed at the same time; repeat the command")
+    if _is_harmless(present, table, bucket, found):
+        direct = with_buckets(present, table)
+        # A change that takes a plan anyway leaves time for the first writes to arrive.
+        if direct.former is present.former or found.absent or present.level < CONVERSION_LEVEL:
+            return direct
+    return converting(present, table, bucket)
+
+
+def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
+    return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
+
+
+def _is_harmless(present: ClusterMetadata, table: BucketTable, bucket: bytes, found: Survey) -> bool:
+    """True if `conflicts` can change without a conversion, because the bucket is empty.
+
+    Fewer than w absent members cannot have acknowledged a write alone. But one absent replica of a register can hold a
+    lost proposal, which only the ballot of a tombstone keeps from returning.
+    """
+    before = present.read_table()
+    names = list(before.all_properties()) if bucket == DEFAULTS else [bucket]
+    changed = [before.properties(name) for name in names if _converts(present, table, name)]
+    return bool(found.empty) and all(len(found.absent) < (1 if one.serialised else one.w) for one in changed)
 
 
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:

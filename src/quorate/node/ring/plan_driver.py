@@ -9,6 +9,9 @@ operator spoke to.
 A newcomer that does not connect within a minute has its plan taken back: nothing depends on it yet. From the next stage
 on only an operator can do that, since a write may have found no other node than the newcomer.
 
+A change of `conflicts` needs every member, and its bucket is less available while it runs. So it is taken back if a
+member stays unreachable.
+
 Where there is nothing to move, a plan takes a few round trips: each member reports to the first voter as soon as it has
 adopted a stage, or is filled, and that one looks then.
 
@@ -53,6 +56,8 @@ NEWCOMER_PATIENCE_MS: Final = 10_000.0
 """A newcomer that has not connected for so long after the plan began is missing."""
 CONNECT_TIMEOUT_MS: Final = 60_000.0
 """After this time its plan is taken back."""
+CONVERSION_PATIENCE_MS: Final = 5_000.0
+"""How long a change of `conflicts` waits for an unreachable member."""
 
 
 class PlanDriver:
@@ -83,6 +88,8 @@ class PlanDriver:
         self._blocked: list[str] = []
         self._blocked_since_ms = 0.0
         """Since when it has been just this that the plan under way waits for; infinite once that is logged."""
+        self._all_usable_ms = 0.0
+        """The last look at which no conversion was missing a member."""
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """What members have reported of the plan under way."""
@@ -160,6 +167,10 @@ class PlanDriver:
         down = [member for member in self._view.other_numbers if not self._peers.usable(member)]
         joint, quorums = self._view.joint, self._view.quorums
         waiting = may_advance(joint, confirmed, filled, quorums, down)
+        if waiting is None and self._view.converting is not None and joint.transition is not None:
+            walking = tuple(number for number in self._view.names if filled.get(number) != joint.transition.began)
+            if walking:
+                return Waiting("filling", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
         return waiting
@@ -186,7 +197,11 @@ class PlanDriver:
             self._look_soon()
 
     def _look(self) -> None:
-        age_ms = self._plan_age_ms()
+        age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
+        needed = self._view.other_numbers if self._view.converting is not None else ()
+        away = [member for member in needed if not self._peers.usable(member)]
+        if not away:
+            self._all_usable_ms = now_ms
         voters = sorted(self._rings.chain.ring.voters)
         if (
             self._view.ring.transition is None
@@ -203,9 +218,11 @@ class PlanDriver:
             self._may_since_ms = None
             self._log_obstacles()
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
-                self._take_back(self._peers.names(list(waiting.members)))
+                why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
+                self._take_back(Stage.CONNECT, list(waiting.members), why)
+            elif away and now_ms - self._all_usable_ms >= CONVERSION_PATIENCE_MS + rank * RANK_DELAY_MS:
+                self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
-        now_ms = self._ports.clock.monotonic_ms()
         if self._may_since_ms is None:
             self._may_since_ms = now_ms
         waited_ms = now_ms - self._may_since_ms
@@ -228,20 +245,17 @@ class PlanDriver:
             for obstacle in blocked:
                 log.warning("plan %s waits. %s", self._plan, obstacle)
 
-    def _take_back(self, missing: list[str]) -> None:
-        """These newcomers have not connected."""
-        plan, names = self._plan, ", ".join(missing)
+    def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
+        """Abort the plan, which cannot leave `stage` without the `missing` members."""
+        plan, names = self._plan, ", ".join(self._peers.names(missing))
 
         def done(failure: Failure | None) -> None:
             self._rest()
             if failure is None:
-                log.warning(
-                    "plan %s was taken back: %s did not connect within %d s. Start it and run `quorate join` again",
-                    *(plan, names, CONNECT_TIMEOUT_MS / 1000),
-                )
+                log.warning("plan %s was taken back: %s %s", plan, names, why)
 
         self._busy = True
-        self._decisions.decide(lambda present: taken_back(_unmoved(present, plan, Stage.CONNECT)), done)
+        self._decisions.decide(lambda present: taken_back(_unmoved(present, plan, stage)), done)
 
     def _leaver_is_away(self) -> bool:
         """Is a member out of reach that this plan lets go at its next stage? It may hold hints, and once it is gone it

@@ -90,6 +90,8 @@ class PlanFilling:
         self._given_ms = 0.0
         """When this node last got the whole of a placement from anybody."""
         self._waits_for_first = True
+        self._converted: RingRank = NOTHING_FILLED
+        """Of the last plan for which this node has done its part of a conversion."""
         self._noted = False
         """That all of it is here: noted, or about to be."""
         self._began_records = self._began_bytes = 0
@@ -137,7 +139,7 @@ class PlanFilling:
             return
         self._rank, self._noted = rank, False
         self.waiting = {part: {} for part in self._parts()}
-        self._concerned = bool(self.waiting)
+        self._concerned = bool(self.waiting) or self._view.converting is not None
         for scheme, partition in list(self.waiting):
             sources = _sources(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
@@ -173,6 +175,11 @@ class PlanFilling:
             if not self._compared:
                 self._ports.scheduler.call_soon(self._look_at_compared)
             self._compared[n, partition] = True
+
+    def on_converted(self, rank: RingRank) -> None:
+        """This node has sent its copies for the change of `conflicts` that the ring of `rank` began."""
+        self._converted = rank
+        self._finish()
 
     def _look_at_compared(self) -> None:
         """Once for all that were compared in one turn, which may be the whole ring."""
@@ -233,6 +240,8 @@ class PlanFilling:
     def _finish(self) -> None:
         """All is here: note it, synced, and say so."""
         if self.waiting or not self._concerned or self._noted or self._fence.reason:
+            return
+        if self._view.converting is not None and self._converted != self._rank:
             return
         rank, self._noted = self._rank, True
         seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000

@@ -21,6 +21,7 @@ from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
 from quorate.node.ring.bucket_changes import BucketChanges
 from quorate.node.ring.candidates import Candidates
+from quorate.node.ring.conversion import Conversion
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.departure import Departure
 from quorate.node.ring.forks import RingForks
@@ -34,6 +35,7 @@ from quorate.node.ring.reconfiguration import Reconfiguration
 from quorate.node.ring.secret_rotation import SecretRotation
 from quorate.node.ring.user_changes import UserChanges
 from quorate.node.ring.voter_recovery import VoterRecovery
+from quorate.node.serving.replica import Replica
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
@@ -57,6 +59,7 @@ class RingService:
         rings: RingKeeper,
         storage: Storage,
         filling: Filling,
+        replica: Replica,
         own: Member,
         software: str,
         on_departed: Callable[[], None],
@@ -84,12 +87,13 @@ class RingService:
         self._recovery = VoterRecovery(ports, view, rings)
         self.gossip = gossip = GossipRounds(ports, view, rings, filling, own, software)
         self.plan_filling = PlanFilling(ports, fence, view, peers, rings, storage, filling, self._on_filled)
+        self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
         self._plan_driver = driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling)
         self.candidates = Candidates(ports, view, peers, rings)
         self.reconfiguration = Reconfiguration(
             ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver
         )
-        self.buckets = BucketChanges(ports, view, peers, rings, decisions)
+        self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
@@ -106,6 +110,7 @@ class RingService:
         self._rings.on_forgotten.append(self._recovery.start)
         self.gossip.start()
         self.plan_filling.start()
+        self.conversion.on_ring()
         self._plan_driver.start()
         self.reconfiguration.announce_address(self._own)
         self.departure.on_ring()
@@ -193,6 +198,7 @@ class RingService:
         self._recovery.start()
         self.gossip.on_ring()
         self.plan_filling.on_ring()
+        self.conversion.on_ring()
         self._plan_driver.on_ring()
         for tell in self.on_ring:
             tell()

@@ -13,11 +13,12 @@ from typing import Any, Final
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, Change
+from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS, SLOTS
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
-from quorate.core.record import Context, Record, encode_record
+from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
 from quorate.node.fence import Fence
@@ -221,6 +222,8 @@ class Coordinator:
         bucket = self.view.bucket(request.bucket)
         w = request.w or bucket.w
         refusal = self._refusal("w", w, bucket.n_max)
+        if bucket.converting:
+            w = max(w, bucket.w)
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
             limit = self.ports.options.value_bytes_max
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
@@ -344,6 +347,9 @@ class Coordinator:
             )
             if len(body) > RECORD_BYTES_MAX and first is None:
                 _refuse_growth(found[0], body)
+            if bucket.converting and not replaces_all and not bucket.shows_one:
+                # The conversion may have passed this key already.
+                body = encode_record(settled(decode_record(body), "siblings", self.ports.clock.wall_ms()))
         except (CallerError, Overloaded, StorageError) as error:
             reply(self.load.put_failed(_nothing_done(error)))
             return

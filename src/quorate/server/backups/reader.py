@@ -14,21 +14,34 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Final
 
+import msgspec
+
 from quorate.adapters.storage.snapshot import Snapshot
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import prefix_end, storage_key
+from quorate.core.keyspace import prefix_end, split_storage_key, storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
 from quorate.core.ports import Space
+from quorate.core.record import decode_record, encode_record
 from quorate.server.backups.parts import STORE_NAME, Backup, folder_of
 
 log = logging.getLogger("quorate.backup")
 
 _END: Final = b"\xff\xff\xff"
 """Above all storage keys, which begin with a partition."""
+
+
+def _resolved(body: bytes) -> bytes:
+    try:
+        record = decode_record(body)
+    except msgspec.DecodeError:
+        return body  # Reported where it is used.
+    return encode_record(resolve_last_write_wins(record)) if len(record.siblings) > 1 else body
 
 
 class BackupReader:
@@ -39,11 +52,18 @@ class BackupReader:
         self.damaged = 0
         """Copies of records that could not be read. Other parts have theirs."""
         self._bucket = bucket
+        self._tables = [part.cluster().read_table() for part in backup.parts.values()]
         self._snapshots = [Snapshot(backup.path / folder_of(node) / STORE_NAME) for node in backup.parts]
 
     def records(self) -> Iterator[StoredRecord]:
         """(storage key, body) of each key, in order."""
-        return merged_records([stream for snapshot in self._snapshots for stream in self._streams(snapshot)])
+        resolves = cache(self._resolves)
+        for key, body in merged_records([stream for one in self._snapshots for stream in self._streams(one)]):
+            yield key, _resolved(body) if resolves(split_storage_key(key)[1]) else body
+
+    def _resolves(self, bucket: bytes) -> bool:
+        """True if the bucket showed only the last write. Its losers must not return as siblings."""
+        return all(table.properties(bucket).conflicts != "siblings" for table in self._tables)
 
     def close(self) -> None:
         for snapshot in self._snapshots:

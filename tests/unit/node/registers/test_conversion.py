@@ -41,9 +41,9 @@ def test_what_was_written_while_the_bucket_had_conflicts_again_is_not_lost(betwe
     cluster.world.run(50)
     bodies = [body for body in cluster.bodies(b"k") if body is not None]
     assert decode_register(joined(bodies)).siblings == decode_register(bodies[second - 1]).siblings
-    cluster.kill(first)
     cluster.heal(introduced=True)
     configure(cluster, second, conflicts="none")
+    cluster.kill(first)
     assert value(cluster, third) == ([] if delete else [b"2"])
 
 
@@ -58,10 +58,11 @@ def test_a_bucket_that_wrote_to_fewer_than_a_majority_is_filled_before_a_majorit
     cluster.world.run(50)
     cluster.kill(third)
     cluster.heal()
-    configure(cluster, first, conflicts="none", r="default", w="default")
-    assert isinstance(put(cluster, first, b"1", condition=IF_ABSENT), Failure), "only the third replica can tell"
+    changes = {"conflicts": "none", "r": "default", "w": "default"}
+    refused = cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"b", changes, reply))
+    assert isinstance(refused, Failure), "only the third replica has the write"
     cluster.come_back(third)
-    cluster.world.run(20_000)
+    configure(cluster, first, **changes)
     assert cluster.nodes[first].view.bucket(b"b").properties == BucketProperties(conflicts="none", strict=True)
     assert put(cluster, first, changes=(Change(ADD, COUNTER, 1),)).outcomes == (6,)
 

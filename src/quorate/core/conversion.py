@@ -1,0 +1,42 @@
+"""Conversion: changing `conflicts` of a bucket that holds data.
+
+The rule: each key keeps the value that a plain read returned before the change. Of several live siblings that is the
+latest. A tombstone or an expired value beside it does not win, however late it is.
+
+Each mode reads differing copies in its own way, so copies must not differ when the mode changes. A plan ensures that:
+
+1. READ_OLD. The bucket keeps its mode, and its writes need more replicas: a majority without fallbacks, or all of them
+   in a `conflicts=none` bucket. Each member sends its records and hints of the bucket to all their replicas
+   (`node.ring.conversion`), and then reports that it is filled.
+2. READ_NEW, once every member has reported. The bucket has its new mode.
+
+Why that is enough. A node refuses writes of an older ring, so its walk sees every copy from before the plan, and all
+replicas end up with their merge. For registers that is the highest ballot, which includes every decided write. A write
+that is acknowledged during the plan is on a majority, where the first proposer finds it. If it is a register's, it has
+replaced every lost proposal on every replica. Records lose their ballots before a bucket returns to `conflicts=none`.
+
+Rejected: an epoch in each record, so that no member is needed (a replica that returns would still build on a lost
+proposal, and a hint cannot be merged into a decided value); stopping writes during the walk (minutes for a large
+bucket); writing the surviving value again (that event could outlive a concurrent delete).
+"""
+
+from __future__ import annotations
+
+from quorate.core.buckets import Conflicts
+from quorate.core.causality.dotted_version_vectors import live_siblings, resolve_last_write_wins, winner
+from quorate.core.record import Record
+
+
+def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
+    """`record` of a bucket with this mode, in a form that shows the same latest value in every mode.
+
+    It is the same object if nothing has to change. Live siblings stay, because the change can still be aborted.
+    """
+    if len(record.siblings) < 2:
+        return record
+    if conflicts != "siblings":
+        return resolve_last_write_wins(record)
+    live = live_siblings(record, now_ms)
+    if not live or winner(record.siblings) in live:
+        return record
+    return Record(record.clock, [sibling for sibling in record.siblings if sibling in live], record.cells)

@@ -1,0 +1,276 @@
+"""One member's part in changing `conflicts`: send all it holds of the bucket to all replicas (`core.conversion`).
+
+The walk takes the hints first, then the records. A record that all replicas hold alike costs only its digest. Each step
+is repeated until it succeeds or the plan ends, and a restart begins the walk again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.core.buckets import DEFAULTS
+from quorate.core.conversion import settled
+from quorate.core.envelope import unpack
+from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.hints import split_hint_key, unpack_hint
+from quorate.core.keyspace import is_storage_key, prefix_end, storage_key
+from quorate.core.limits import (
+    BYTES_PER_MS_MIN,
+    HOLDS_ENTRIES_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    SCAN_CHUNK_BYTES,
+    SCAN_RECORDS_PER_OPERATION,
+)
+from quorate.core.membership.gossip import RingRank
+from quorate.core.messages import HoldsAsk, Read, Status, Write
+from quorate.core.ports import Space
+from quorate.core.record import decode_record, encode_record
+from quorate.node.fence import Fence
+from quorate.node.healing.filling import Filling
+from quorate.node.load import Load
+from quorate.node.peers.peers import Peers
+from quorate.node.peers.steps import Wait, admission, answer, answers, pause, run, together
+from quorate.node.ports import Ports
+from quorate.node.ring.keeper import RingKeeper
+from quorate.node.ring.plan_filling import PlanFilling
+from quorate.node.storage.storage import Storage
+from quorate.node.view import ClusterView
+
+log = logging.getLogger(__name__)
+
+RETRY_MS: Final = 100.0
+TIMEOUT_MS: Final = 2_000
+COPIES_IN_FLIGHT_MAX: Final = 32
+CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
+
+
+class _Copy(NamedTuple):
+    key: bytes
+    digest: int
+    body: bytes
+
+
+class _PlanEnded(Exception):
+    """The plan that a walk belongs to is over, or the node has stopped."""
+
+
+class Conversion:
+    """The walk of one node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+        plan_filling: PlanFilling,
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._rings = rings
+        self._storage = storage
+        self._filling = filling
+        self._plan_filling = plan_filling
+        self._rank: RingRank | None = None
+        """Of the ring that began the conversion under way."""
+
+    def on_ring(self) -> None:
+        """Begin the walk if the ring asks for one."""
+        bucket, transition = self._view.converting, self._view.ring.transition
+        if bucket is None or transition is None:
+            self._rank = None
+            return
+        rank = (self._rings.chain.confirmed.forced, transition.began)
+        if rank not in (self._rank, self._plan_filling.filled):
+            self._rank = rank
+            run(self._walk(bucket, rank), lambda _: None)
+
+    def stop(self) -> None:
+        """Touch the store no more."""
+        self._rank = None
+
+    async def _walk(self, bucket: bytes, rank: RingRank) -> None:
+        try:
+            await self._next_turn(rank, 0)
+            await self._spread_hints(rank)
+            start: bytes | None = b""
+            while start is not None:
+                copies, start = self._chunk(bucket, start)
+                await admission(self._ports, self._load.background, len(copies) // SCAN_RECORDS_PER_OPERATION)
+                await self._spread_all(await self._unsettled(copies, rank), rank)
+                await self._next_turn(rank, 0)
+        except _PlanEnded:
+            return
+        except StorageError as error:
+            log.error("cannot change conflicts, because this node cannot read its records: %s", error)
+            return
+        self._plan_filling.on_converted(rank)
+
+    async def _next_turn(self, rank: RingRank, delay_ms: float) -> None:
+        """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
+        await pause(self._ports, delay_ms)
+        while self._rank == rank and (self._fence.reason or self._filling.held_back or not self._view.serves):
+            await pause(self._ports, RETRY_MS)
+        if self._rank != rank:
+            raise _PlanEnded
+
+    def _is_converted(self, key: bytes) -> bool:
+        return is_storage_key(key, self._view.ring.partitions) and self._view.bucket_of(key).converting
+
+    async def _spread_hints(self, rank: RingRank) -> None:
+        """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
+        hints = self._storage.hints
+        for member in list(hints.by_home):
+            after = b""
+            while page := hints.page(member, after, COPIES_IN_FLIGHT_MAX):
+                after = page[-1][0]
+                found = {pair: copy for pair in page if (copy := self._copy_in_hint(*pair))}
+                await self._spread_all(list(found.values()), rank)
+                await self._next_turn(rank, 0)
+                for pair in found:
+                    hints.remove_if_unchanged(*pair)
+
+    def _copy_in_hint(self, stored_key: bytes, stored: bytes) -> _Copy | None:
+        key = split_hint_key(stored_key)[1]
+        try:
+            body = unpack_hint(stored_key, stored).body
+            decode_record(body)
+        except (DamagedRecord, msgspec.DecodeError):
+            return None  # Handoff reports and removes it.
+        return _Copy(key, 0, body) if self._is_converted(key) else None
+
+    def _chunk(self, bucket: bytes, start: bytes) -> tuple[list[_Copy], bytes | None]:
+        """The next records from `start`, and where to go on; None at the end. Raises `StorageError`."""
+        self._storage.commits.flush()
+        copies: list[_Copy] = []
+        count = size_bytes = 0
+        for begin, end in self._ranges(bucket, start):
+            for key, stored in self._ports.engine.scan(Space.DATA, begin, end):
+                if count >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                    return copies, key
+                count, size_bytes = count + 1, size_bytes + len(stored)
+                if self._is_converted(key) and (copy := self._copy_in_record(key, stored)):
+                    copies.append(copy)
+            count += 1
+            if count >= CHUNK_RECORDS:
+                return copies, end
+        return copies, None
+
+    def _ranges(self, bucket: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for partition in range(int.from_bytes(start[:2].ljust(2, b"\0"), "big"), self._view.ring.partitions):
+            prefix = partition.to_bytes(2, "big") if bucket == DEFAULTS else storage_key(partition, bucket, b"")
+            if start < prefix_end(prefix):
+                yield max(start, prefix), prefix_end(prefix)
+
+    def _copy_in_record(self, key: bytes, stored: bytes) -> _Copy | None:
+        try:
+            digest, _, body = unpack(key, stored)
+            decode_record(body)
+        except DamagedRecord:
+            self._storage.records.on_damaged(key)
+            return None
+        except msgspec.DecodeError:
+            return None  # The sweep reports it.
+        return _Copy(key, digest, body)
+
+    async def _unsettled(self, copies: list[_Copy], rank: RingRank) -> list[_Copy]:
+        """The copies that some replica does not hold exactly, or that have to be rewritten."""
+        found = {copy.key: copy for copy in copies if self._settled(copy.key, copy.body) != copy.body}
+        shared: dict[int, list[_Copy]] = {}
+        for copy in copies:
+            for member in self._view.placement_of(copy.key).keepers:
+                if member != self._ports.number:
+                    shared.setdefault(member, []).append(copy)
+        while shared:
+            replies = await together(self._held_by(member, asked) for member, asked in shared.items())
+            for member, reply in zip(list(shared), replies, strict=True):
+                if reply is not None and reply.status == Status.OK:
+                    held = frozenset(reply.places)
+                    found.update({copy.key: copy for at, copy in enumerate(shared.pop(member)) if at not in held})
+            await self._next_turn(rank, RETRY_MS if shared else 0)
+        return list(found.values())
+
+    def _held_by(self, member: int, copies: list[_Copy]) -> Wait[Any]:
+        entries, version = [(copy.key, copy.digest) for copy in copies], self._view.version
+        return answer(self._peers, member, lambda id: HoldsAsk(id, TIMEOUT_MS, version, entries), TIMEOUT_MS)
+
+    def _settled(self, key: bytes, body: bytes) -> bytes:
+        """What `body` has to become. Only a register keeps its ballot."""
+        bucket, record = self._view.bucket_of(key), decode_record(body)
+        if bucket.serialised and len(record.siblings) < 2:
+            return body
+        return encode_record(settled(record, bucket.properties.conflicts, self._ports.clock.wall_ms()))
+
+    async def _spread_all(self, copies: list[_Copy], rank: RingRank) -> None:
+        while copies:
+            batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
+            await admission(self._ports, self._load.background, len(batch))
+            await self._next_turn(rank, 0)
+            done = await together(_started(partial(self._spread, copy, rank)) for copy in batch)
+            if not all(done):
+                copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
+                await self._next_turn(rank, RETRY_MS)
+
+    async def _spread(self, copy: _Copy, rank: RingRank) -> bool:
+        """Merge `copy` into all replicas, and settle the result. False if that has to be repeated.
+
+        The result is read after the merge, so of two members that spread one key, at least one sees both copies.
+        """
+        key, version = copy.key, self._view.version
+        if self._view.bucket_of(key).serialised:
+            return await self._write(key, self._settled(key, copy.body), version)
+        if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
+            return False
+        merged = await self._read(key, version)
+        if merged is None or self._rank != rank:
+            return False
+        body = self._settled(key, merged)
+        return body == merged or await self._write(key, body, version)
+
+    async def _write(self, key: bytes, body: bytes, version: int) -> bool:
+        """True if all replicas have merged `body`."""
+        bucket = self._view.bucket_of(key)
+        keepers = bucket.placement_of(key).keepers
+        others = [member for member in keepers if member != self._ports.number]
+        timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+
+        def merge_here(resume: Callable[[bool], None]) -> None:
+            try:
+                self._storage.merge(key, body, bucket, lambda _, durable: resume(durable), None)
+            except StorageError:
+                resume(False)
+
+        if len(others) < len(keepers) and not await Wait(merge_here):
+            return False
+        found = await answers(
+            self._peers, others, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
+        )
+        return all(member in found and found[member].status == Status.OK for member in others)
+
+    async def _read(self, key: bytes, version: int) -> bytes | None:
+        """The record of one replica; None if it cannot be read now."""
+        keepers = self._view.placement_of(key).keepers
+        if self._ports.number in keepers:
+            try:
+                stored = self._storage.records.read(key, remember=False)
+            except StorageError:
+                return None
+            return None if stored is None else stored[2]
+        reply = await answer(self._peers, keepers[0], lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        return reply.body if reply is not None and reply.body else None
+
+
+def _started(step: Callable[[], Coroutine[Any, Any, bool]]) -> Wait[bool]:
+    return Wait(lambda resume: run(step(), resume))

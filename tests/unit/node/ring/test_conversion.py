@@ -1,0 +1,328 @@
+"""Changing `conflicts` of a bucket with data loses and revives nothing."""
+
+from __future__ import annotations
+
+import os
+import random
+from itertools import permutations
+from typing import Any
+
+import pytest
+
+from quorate.core.buckets import DEFAULTS
+from quorate.core.cells import COUNTER
+from quorate.core.changes import ADD, IF_ABSENT, Change
+from quorate.core.messages import HoldsAsk, Message
+from quorate.core.ring.transition import Stage
+from quorate.core.store import Admin, Failure, GetResult, PutRequest, PutResult, RestoredRecord
+from tests.unit.membership_cluster import MembershipCluster
+
+MODES = ("siblings", "lww", "none")
+DIRECTIONS = list(permutations(MODES, 2))
+SEEDS = int(os.environ.get("QUORATE_CONVERSION_SEEDS", "8"))
+
+
+class Cluster(MembershipCluster):
+    stalled = False
+    """True: no member can finish its walk."""
+
+    def transmit(self, sender: int, target: int, message: Message) -> None:
+        if not (self.stalled and isinstance(message, HoldsAsk)):
+            super().transmit(sender, target, message)
+
+    def begin_change(self, node: int, conflicts: str, bucket: bytes = b"b", **more: str) -> list[Any]:
+        replies: list[Any] = []
+        self.nodes[node].set_bucket(bucket, {"conflicts": conflicts, **more}, replies.append)
+        return replies
+
+    def change(self, node: int, conflicts: str, bucket: bytes = b"b", **more: str) -> Any:
+        replies = self.begin_change(node, conflicts, bucket, **more)
+        self.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
+        return replies[0]
+
+    def convert(self, conflicts: str, bucket: bytes = b"b") -> None:
+        result = self.change(self.running()[0], conflicts, bucket)
+        assert isinstance(result, Admin) and "becomes" not in result.document, result
+        assert {self.mode(number) for number in self.running()} == {conflicts}
+
+    def mode(self, node: int) -> str:
+        return self.nodes[node].view.bucket(b"b").properties.conflicts
+
+    def shown(self, node: int, key: bytes) -> bytes | None:
+        result = self.get(node, key)
+        assert isinstance(result, GetResult), result
+        return result.siblings[-1].value if result.siblings else None
+
+    def isolate(self, *side: int) -> None:
+        for one in side:
+            for other in self.nodes.keys() - set(side):
+                self.cut(one, other)
+
+    def value_beside_tombstone(self, key: bytes, **more: Any) -> None:
+        old = self.put(1, key, b"old")
+        assert isinstance(old, PutResult)
+        self.put(1, key, b"new", old.context, **more)
+        self.world.run(5)
+        self.delete(1, key, old.context)
+        self.world.run(5)
+
+
+def started(size: int = 3, conflicts: str = "siblings", **more: Any) -> Cluster:
+    cluster = Cluster(size, **more)
+    cluster.world.run(3_000)
+    cluster.convert(conflicts)
+    return cluster
+
+
+def add(amount: int) -> tuple[Change, ...]:
+    return (Change(ADD, COUNTER, amount),)
+
+
+@pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_key_keeps_its_latest_live_sibling_with_its_type_and_lifetime(conflicts: str, bucket: bytes) -> None:
+    cluster = Cluster(3)
+    cluster.value_beside_tombstone(b"k", content_type="text/plain", ttl_ms=600_000)
+    before = cluster.get(1, b"k")
+    seen = cluster.put(1, b"two", b"0").context  # type: ignore[union-attr]
+    for value, ttl_ms in ((b"1", 0), (b"2", 0), (b"expired", 1)):
+        cluster.put(1, b"two", value, seen, ttl_ms=ttl_ms)
+    cluster.world.run(50)
+    for mode in (conflicts, "siblings"):
+        cluster.convert(mode, bucket)
+        assert cluster.get(2, b"k").siblings == before.siblings  # type: ignore[union-attr]
+        assert cluster.values(2, b"two") == [b"2"]
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> None:
+    source, cluster = Cluster(3), started(3, conflicts)
+    source.value_beside_tombstone(b"k")
+    record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore([record], reply)), Admin)
+    assert cluster.values(2, b"k") == [b"new"]
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("during", [False, True])
+def test_a_lost_proposal_stays_lost(conflicts: str, during: bool) -> None:
+    cluster = started(3, "none")
+    first, second, third = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    if during:
+        cluster.stalled = True
+        cluster.begin_change(second, conflicts)
+        cluster.world.run(100)
+        cluster.put(first, b"k", changes=add(1000))
+    cluster.muted = {second, third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(first)
+    cluster.muted = set()
+    cluster.world.run(2_000)
+    assert isinstance(cluster.delete(second, b"k", None), Failure if during else PutResult)
+    if during:
+        cluster.until_steady()
+        assert isinstance(cluster.delete(second, b"k", None), PutResult), "the change was taken back"
+    assert cluster.change(second, conflicts).missing == [f"n{first}"]
+    cluster.stalled = False
+    cluster.come_back(first)
+    cluster.world.run(100)
+    cluster.convert(conflicts)
+    assert [cluster.get(node, b"k", r=3).found for node in cluster.nodes] == [False] * 3  # type: ignore[union-attr]
+
+
+def test_writes_that_only_hints_hold_are_converted() -> None:
+    cluster = started(5)
+    replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.isolate(*fallbacks)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
+    assert cluster.change(replicas[0], "none").kind == "unavailable"
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    cluster.convert("none")
+    assert cluster.put(replicas[0], b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
+    assert not cluster.hints()
+
+
+def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
+    cluster = started(3, "lww")
+    cluster.isolate(1)
+    cluster.put(1, b"k", b"lost", w=1)
+    cluster.world.run(10)
+    cluster.delete(2, b"k", None)
+    cluster.heal(introduced=True)
+    cluster.convert("siblings")
+    cluster.world.run(1_000)
+    assert cluster.values(1, b"k", r=3) == []
+
+
+def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
+    cluster = started()
+    cluster.put(1, b"other", b"v")
+    cluster.stalled = True
+    cluster.begin_change(1, "lww")
+    cluster.world.run(100)
+    cluster.value_beside_tombstone(b"k")
+    cluster.stalled = False
+    cluster.until_steady()
+    assert (cluster.mode(2), cluster.values(2, b"k")) == ("lww", [b"new"])
+
+
+def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
+    cluster = started()
+    seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
+    for value in (b"1", b"2"):
+        cluster.put(1, b"k", value, seen)
+    cluster.delete(1, b"k", seen)
+    cluster.stalled = True
+    replies = cluster.begin_change(1, "none")
+    cluster.until_stage(Stage.READ_OLD)
+    assert isinstance(cluster.change(2, "none", b"empty"), Admin), "other buckets do not wait"
+    assert isinstance(cluster.abort(2), Admin)
+    cluster.world.run(1_000)
+    assert [reply.kind for reply in replies] == ["unknown"]
+    assert (cluster.mode(3), cluster.values(3, b"k")) == ("siblings", [b"1", b"2"])
+    assert cluster.nodes[3].view.bucket(b"empty").serialised
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_an_empty_bucket_changes_with_one_ring_version_although_a_member_is_down(level: int) -> None:
+    cluster = started(5, level=level)
+    cluster.kill(5)
+    for index in range(20):
+        cluster.put(1, b"%d" % index, b"v", bucket=b"other")
+    version = cluster.nodes[1].view.version
+    cluster.convert("none")
+    assert cluster.nodes[1].view.version == version + 1
+    assert cluster.put(2, b"k", b"v", condition=IF_ABSENT).done  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize(("before", "after"), DIRECTIONS)
+def test_a_bucket_with_data_changes_only_from_the_second_feature_level(before: str, after: str) -> None:
+    cluster = started(3, before, level=1)
+    cluster.put(1, b"k", b"v")
+    assert "quorate level raise" in cluster.change(1, after).message
+    assert isinstance(cluster.call(cluster.nodes[1].raise_feature_level), Admin)
+    cluster.convert(after)
+    assert cluster.values(2, b"k") == [b"v"]
+
+
+@pytest.mark.parametrize(("before", "after"), DIRECTIONS)
+def test_a_change_includes_what_another_region_has_not_received_yet(before: str, after: str) -> None:
+    cluster = started(6, before, regions=("eu", "us"))
+    cluster.put(1, b"k", changes=add(1))
+    cluster.isolate(2, 4, 6)
+    cluster.world.run(10)
+    done = [isinstance(cluster.put(node, b"k", changes=add(1)), PutResult) for node in (1, 2)]
+    cluster.heal(introduced=True)
+    cluster.convert(after)
+    assert {cluster.shown(node, b"k") for node in cluster.nodes} == {b"%d" % (1 + sum(done))}
+
+
+class Writer:
+    """A client that writes one key again and again, and knows what the key may hold."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random, key: bytes, counts: bool) -> None:
+        self.cluster, self.rng, self.key, self.counts = cluster, rng, key, counts
+        self.writes = self.acknowledged = self.unknown = 0
+        self.possible: set[bytes | None] = {None}
+        self.siblings: set[bytes | None] = set()
+        """Values that may stand behind the latest one, and show when that is deleted."""
+        self.stopped = False
+
+    def write(self) -> None:
+        if self.stopped:
+            return
+        self.writes += 1
+        node = self.rng.choice(self.cluster.running())
+        value = None if self.rng.random() < 0.3 else b"%d" % self.writes
+        changes = add(1) if self.counts else ()
+        request = PutRequest(b"b", self.key, value or b"", delete=value is None and not changes, changes=changes)
+        mode, replies = self.cluster.mode(node), []
+
+        def done(result: PutResult | Failure) -> None:
+            replies.append(result)
+            if len(replies) == 1:
+                self._note(result, value, "siblings" in (mode, self.cluster.mode(node)))
+                self.cluster.world.at(self.rng.choice([1, 3, 10, 40, 400]), self.write)
+
+        self.cluster.nodes[node].put(request, done)
+        self.cluster.world.at(3_000, lambda: done(Failure("unknown", "its node was killed")))
+
+    def _note(self, result: PutResult | Failure, value: bytes | None, keeps_siblings: bool) -> None:
+        if isinstance(result, Failure):
+            if result.kind == "unknown":
+                self.unknown += 1
+                self.possible.add(value)
+            return
+        self.acknowledged += 1
+        self.siblings = self.siblings | self.possible if keeps_siblings else set()
+        self.possible = {value} if value is not None else {None, *self.siblings}
+
+    def check(self, shown: bytes | None) -> None:
+        if self.counts:
+            assert self.acknowledged <= int(shown or 0) <= self.acknowledged + self.unknown, self.key
+        else:
+            assert shown in self.possible, self.key
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_repeated_changes_under_writes_and_faults(seed: int) -> None:
+    rng = random.Random(seed)
+    cluster = Cluster(rng.choice([3, 5]), partitions=8, anti_entropy=rng.random() < 0.5)
+    cluster.world.run(3_000)
+    bucket = rng.choice([b"b", DEFAULTS])
+    cluster.value_beside_tombstone(b"quiet")
+    writers: list[Writer] = []
+    for turn in range(10):
+        # Keys that are left alone after a fault keep its traces.
+        for writer in writers:
+            writer.stopped |= rng.random() < 0.5
+        for counts in (False, False, True):
+            writers.append(Writer(cluster, rng, b"k%d" % len(writers), counts))
+            writers[-1].write()
+        cluster.world.run(rng.randrange(200))
+        fault, victims = rng.choice(["none", "cut", "kill", "mute"]), rng.sample(list(cluster.nodes), 2)
+        victims = victims[: len(cluster.nodes) // 2]
+        early = rng.random() < 0.4
+        if early:
+            cluster.begin_change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+            cluster.world.run(rng.randrange(40))
+        if fault == "cut":
+            cluster.isolate(*victims)
+        elif fault == "mute":
+            cluster.muted = set(victims)
+        elif fault == "kill":
+            cluster.kill(victims[0])
+        cluster.world.run(rng.choice([20, 300, 1_500]))
+        for writer in writers:
+            writer.stopped |= rng.random() < 0.3
+        if turn % 4 == 3:
+            cluster.nodes[rng.choice(cluster.running())].abort(lambda result: None)
+        cluster.muted = set()
+        cluster.heal()
+        if fault == "kill":
+            cluster.come_back(victims[0])
+        cluster.world.run(rng.choice([5, 50]))
+        if not early:
+            cluster.change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+    check_in_every_mode(cluster, rng, bucket, writers)
+
+
+def check_in_every_mode(cluster: Cluster, rng: random.Random, bucket: bytes, writers: list[Writer]) -> None:
+    for writer in writers:
+        writer.stopped = True
+    cluster.world.run(4_000)
+    cluster.until_steady()
+    for mode in rng.sample(MODES, 3) * 2:
+        changes = mode != cluster.mode(1)
+        cluster.convert(mode, bucket)
+        for writer in writers if changes else ():
+            shown = cluster.shown(rng.choice(cluster.running()), writer.key)
+            writer.check(shown)
+            writer.possible = {shown}
+        assert cluster.shown(1, b"quiet") == b"new"
