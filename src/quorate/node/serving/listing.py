@@ -16,8 +16,8 @@ If the prefix contains a `{tag}`, all keys are in one partition, and the walk vi
 read: in order, in either direction, with values. Where replicas agree on a key, its value is read from this node's own
 record, if it is one of them.
 
-In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas give no digest for
-a record that is not their vote, and they list deleted keys too: an undecided delete may hide a decided value. Every
+In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas give no digest
+for a record that is not their vote, and they list deleted keys too: an undecided delete may hide a decided value. Every
 other key is read with a get, which settles it.
 
 Rejected:
@@ -340,7 +340,7 @@ class Listing:
         self._read(doubtful, found, lambda: self._take(candidates, found, reached))
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
-        """What this node's own record holds (a register only with the agreed `digest`); None: others have to be asked."""
+        """What this node's record holds (a register only with the agreed `digest`); None: ask the others."""
         coordinator, name = self._coordinator, self._request.bucket
         if coordinator.ports.number not in self._asked[partition]:
             return None
