@@ -1,8 +1,5 @@
-"""The synchronous client as its users see it: `quorate.connect`.
-
-The same names, arguments and errors as the asynchronous one (`asynchronous`), which differs by the `await`s only; a
-test holds the two together. A client may be used by many threads at once.
-"""
+# Generated from asynchronous.py by `make client`. Do not edit.
+"""The synchronous client: `quorate.connect`. Many threads may use one client at the same time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Counters, maps, sets and sorted sets as users of the synchronous client see them: `Bucket.counter` and its kin.
+# Generated from asynchronous_collections.py by `make client`. Do not edit.
+"""Counters, maps, sets and sorted sets of the synchronous client.
 
-They read and write like Python's own collections. Each operation is one request; nothing is kept in the client. The
-asynchronous ones (`asynchronous_collections`) have the same methods, without the operators.
+They have the operators of Python's own collections. Each operation is one request, and nothing is cached.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Locks of the synchronous client. `locks` has what they do."""
+# Generated from asynchronous_locks.py by `make client`. Do not edit.
+"""Locks of the synchronous client. `policy.leases` has the protocol."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ import ast
 
 import pytest
 
-from tests.unit.source_tree import SourceFile, calls, source_files
+from tests.unit.source_tree import ROOT, SourceFile, calls, source_files
 
 FUNCTION_LINES_MAX = 50
 
@@ -24,6 +24,8 @@ PATIENT_FILES = frozenset(
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
 on at a change of membership asks again now and then, and one with a time limit until that is reached."""
+TOP_LEVEL_TESTS = frozenset({"test_restoring.py"})
+"""Scripts that reproduce bugs import its helpers by this path."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
 SLEEPS = frozenset({"time.sleep", "asyncio.sleep"})
@@ -76,6 +78,10 @@ def test_every_file_keeps_the_style(folder: str) -> None:
     files = source_files(folder)
     assert len(files) > 20, "the files were found"
     assert [breach for file in files for breach in style_breaches(file)] == []
+
+
+def test_unit_tests_are_in_the_folder_of_their_subject() -> None:
+    assert {path.name for path in (ROOT / "tests" / "unit").glob("test_*.py")} == TOP_LEVEL_TESTS
 
 
 def test_the_ratchet_has_no_slack() -> None:
