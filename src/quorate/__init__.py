@@ -47,7 +47,7 @@ __all__ = [
     "connect",
 ]
 
-_HOMES = {
+_EXPORTS = {
     "quorate.client.synchronous": ("Bucket", "Client", "connect"),
     "quorate.client.values": ("Codec", "Got", "Sibling"),
     "quorate.core.errors": (
@@ -61,15 +61,15 @@ _HOMES = {
         "Unavailable",
     ),
 }
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
+_MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
 
 
 def __getattr__(name: str) -> Any:
     if name == "aio":
         return import_module("quorate.aio")
-    if name not in _HOME_OF:
+    if name not in _MODULE_OF:
         raise AttributeError(f"module 'quorate' has no attribute '{name}'")
-    return getattr(import_module(_HOME_OF[name]), name)
+    return getattr(import_module(_MODULE_OF[name]), name)
 
 
 def __dir__() -> list[str]:

@@ -1,7 +1,6 @@
-"""The asynchronous client as its users see it: `quorate.aio.connect`.
+"""The asynchronous client: `quorate.aio.connect`.
 
-The same names, arguments and errors as the synchronous one (`synchronous`), which differs by the `await`s only.
-A client belongs to the event loop that it was made in.
+`synchronous` is generated from this module: run `make client` after a change.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Counters, maps, sets and sorted sets as users of the asynchronous client see them: `Bucket.counter` and its kin.
+"""Counters, maps, sets and sorted sets of the asynchronous client.
 
-The same methods, arguments and errors as the synchronous ones (`synchronous_collections`), which also have operators.
+`synchronous_collections` is generated from this module: run `make client` after a change.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Locks of the asynchronous client. `locks` has what they do."""
+"""Locks of the asynchronous client. `policy.leases` has the protocol.
+
+`synchronous_locks` is generated from this module: run `make client` after a change.
+"""
 
 from __future__ import annotations
 

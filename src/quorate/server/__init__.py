@@ -1,0 +1,1 @@
+"""Assembles a node from its parts, and runs it as a process."""

@@ -1,15 +1,15 @@
-"""One node process, from its configuration to its exit code: the only place where every part is known.
+"""One node process, from its configuration to its exit code. This is the only module that knows all parts.
 
-Start: lock the data directory, settle who this is (for a node that joins a cluster, wait until it is somebody), bind
-the ports, and only then write anything; open the store, make the node, serve, say "ready". Whatever refuses on the way
-is one line that names the cause and the next step, and exit code 1; nothing is left half made.
+Start: lock the data directory, determine the identity (a joining node waits for it), and bind the ports. Only then
+write anything: open the store, build the node, serve, and emit "ready". A refused start prints one line with the cause
+and the next step, exits with code 1, and leaves nothing half created.
 
-Stop (SIGTERM, SIGINT, or the end of `--attached`'s stdin): accept no more clients, answer what is in flight for at most
-`DRAIN_MS`, take leave of the peers, end all timers, close the store so that the next start finds it clean. A second
-signal ends the process at once, which is safe too: it is a crash, and the store is made for that.
+Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): stop accepting clients, finish requests in flight for at
+most `DRAIN_MS`, notify the peers, cancel all timers, and close the store cleanly. A second signal ends the process
+immediately, which the store survives like any crash.
 
-A node whose cluster has let it go stops by itself. If it has handed over all that it had, its directory is retired, and
-the exit code is 0; if it learns that it was removed, or that another process runs as the same node, the exit code is 1.
+A node that is no longer a member stops automatically. If it has handed over all its data, its directory is retired, and
+the exit code is 0. If it was removed, or another process runs as the same node, the exit code is 1.
 """
 
 from __future__ import annotations
@@ -84,13 +84,12 @@ def run_node(
     supervised: bool = False,
     load: Callable[[], NodeConfiguration] | None = None,
 ) -> int:
-    """Run one node in the foreground until it is told to stop; returns the exit code.
+    """Run one node in the foreground until it is stopped; returns the exit code.
 
-    `attached`: also stop when stdin ends, so that a node does not outlive the process that started it, and say on
-    stdout which peers are connected, as that changes. `wrap_engine` and `clock` are for trials, which watch the store
-    of a production node or set its clock wrong: what stands between it and its store, and the clock it goes by.
-    `supervised`: the parent answers what clients ask of local nodes (see `supervision`). `load` reads the configuration
-    file again; None: there is none.
+    `attached`: also stop when stdin ends, so that the node does not outlive its parent, and report changes of the
+    connected peers on stdout. `wrap_engine` and `clock` let trials observe the store and skew the time. `supervised`:
+    the parent handles clients' requests about local nodes (see `supervision`). `load` reads the configuration file
+    again; None if there is no file.
     """
     if not configuration.data:
         raise StartupError("a node needs a data directory. Add --data DIR")
@@ -119,7 +118,7 @@ def run_node(
             tls_of_peers, secret = peer_tls(configuration), configuration.secret
             check_membership(others, standing.identity, standing.cluster, tls_of_peers, secret)
         # The transport binds the peer port itself; here it is only asked whether it can. Keeping it would leave peers
-        # that connect too early in a queue that nobody answers.
+        # that connect too early in a queue that is not served yet.
         bind(standing.listen["peer"], "peer").close()
         with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
             for warning in standing.warnings:
@@ -170,7 +169,7 @@ class NodeProcess:
         """Copies the store; None if it is in memory."""
 
     async def run(self, clients: socket.socket, web: socket.socket) -> int:
-        """Serve until told to stop; returns the exit code."""
+        """Serve until the process is stopped; returns the exit code."""
         self._stopping = asyncio.Event()
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
@@ -437,7 +436,7 @@ class NodeProcess:
         self._stopping.set()
 
     def _on_refused(self, node: Node, reason: str) -> None:
-        """A member refuses this node for good: it was removed, or is a copy that runs beside its original."""
+        """A member has permanently refused this node: it was removed, or is a copy that runs beside its original."""
         identity = self._standing.identity
         if any(gone.id == identity.node_id for gone in node.ring().departed):
             # It has left in good order, and only its last connection went before it did.
@@ -468,8 +467,8 @@ class NodeProcess:
 
     def _report_peers(self, node: Node) -> None:
         members = [member for member in node.ring().members if member.number != node.self_number()]
-        # Who waits for a cluster waits for nodes that serve, which new ones do when they have told each other so.
-        # A suspicion is left out: it goes as it came, without any change of peers that would be told here.
+        # Callers wait for nodes that can serve, which new nodes can after they have exchanged introductions.
+        # Suspicion is left out: it ends without a change of peers, so no event would report its end.
         connected = [member.name for member in members if node.serves and node.connected(member.number)]
         self._events.emit("peers", connected=connected)
 
@@ -485,10 +484,7 @@ def _member_of(node: Node) -> Member | None:
 
 
 def raise_file_limit() -> int:
-    """Allow as many open files as the limits of connections and the store may need, or say that they are too few.
-
-    Returns how many may be open.
-    """
+    """Raise the limit of open files to what connections and the store may need, or warn; returns the limit."""
     wanted = allow_open_files(FILES_WANTED)
     if wanted < FILES_WANTED:
         log.warning(

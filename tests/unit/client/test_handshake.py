@@ -9,7 +9,7 @@ import hiredis
 import pytest
 
 from quorate.client.connections import opening, sockets
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
 from quorate.core.errors import Unavailable
 from tests.unit.client_fakes import CLUSTER_ID, HANG, FakeCluster, FakeNode
@@ -24,7 +24,7 @@ both = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 def test_what_is_known_decides_what_is_said() -> None:
     said = {
-        (password, cluster_id): [command.verb for command in Introduction(password, cluster_id).commands()]
+        (password, cluster_id): [command.verb for command in Handshake(password, cluster_id).commands()]
         for password in (None, "secret")
         for cluster_id in (None, CLUSTER_ID)
     }
@@ -41,9 +41,9 @@ def test_what_is_known_decides_what_is_said() -> None:
     [(None, None, [OURS]), ("x", None, [b"OK", OURS]), (None, CLUSTER_ID, [OURS]), ("x", CLUSTER_ID, [b"OK", OURS])],
 )
 def test_good_answers(password: str | None, cluster_id: str | None, replies: list[Any]) -> None:
-    introduction = Introduction(password, cluster_id)
-    assert introduction.objection(replies) is None
-    surplus = introduction.objection([*replies, LOST])
+    handshake = Handshake(password, cluster_id)
+    assert handshake.objection(replies) is None
+    surplus = handshake.objection([*replies, LOST])
     assert surplus is not None and surplus.kind is NOT_SENT
 
 
@@ -72,7 +72,7 @@ def test_good_answers(password: str | None, cluster_id: str | None, replies: lis
 def test_answers_that_close_the_connection(
     password: str | None, cluster_id: str | None, replies: list[Any], kind: FailureKind, words: str
 ) -> None:
-    objection = Introduction(password, cluster_id).objection(replies)
+    objection = Handshake(password, cluster_id).objection(replies)
     assert objection is not None
     assert objection.kind is kind
     assert re.search(words, objection.message)

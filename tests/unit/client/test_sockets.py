@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate.client.connections import sockets
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode
 from quorate.client.wire.commands import get_command, ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
@@ -50,8 +50,8 @@ def test_a_connection_with_a_reply_outstanding_is_not_used_again() -> None:
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: HANG if b"b:first" in arguments else None
         node = SocketNode(cluster.nodes[0].address)
-        assert node.exchange(get_command(b"b", "first", None), 30.0, Introduction).kind is FailureKind.TIMED_OUT
-        assert node.exchange(ping_command(), 2_000.0, Introduction) == b"PONG"
+        assert node.exchange(get_command(b"b", "first", None), 30.0, Handshake).kind is FailureKind.TIMED_OUT
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         assert cluster.nodes[0].connections_made == 2
         node.close()
 
@@ -63,25 +63,25 @@ def test_the_sockets_of_a_node_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
         arrived = threading.Event()
         cluster.nodes[0].script = lambda arguments: (arrived.set(), HANG)[1] if arguments[0] == b"KV.GET" else None
         node = SocketNode(cluster.nodes[0].address)
-        holder = threading.Thread(target=node.exchange, args=(get_command(b"b", "k", None), 300.0, Introduction))
+        holder = threading.Thread(target=node.exchange, args=(get_command(b"b", "k", None), 300.0, Handshake))
         holder.start()
         assert arrived.wait(10)
-        refused = node.exchange(ping_command(), 20.0, Introduction)
+        refused = node.exchange(ping_command(), 20.0, Handshake)
         assert isinstance(refused, AttemptFailure) and refused.kind is FailureKind.NO_ROOM
         holder.join()
-        assert node.exchange(ping_command(), 2_000.0, Introduction) == b"PONG"
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         node.close()
 
 
 def test_a_connection_that_the_node_closed_is_replaced_before_it_is_used() -> None:
     with FakeCluster(1) as cluster:
         node = SocketNode(cluster.nodes[0].address)
-        assert node.exchange(ping_command(), 2_000.0, Introduction) == b"PONG"
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         cluster.kill(0)
-        failure = node.exchange(ping_command(), 2_000.0, Introduction)
+        failure = node.exchange(ping_command(), 2_000.0, Handshake)
         assert failure.kind is FailureKind.NOT_SENT, "certainly not sent, not merely lost"
         cluster.revive(0)
-        assert node.exchange(ping_command(), 2_000.0, Introduction) == b"PONG"
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         node.close()
 
 
@@ -89,7 +89,7 @@ def test_more_than_the_reply_is_malformed() -> None:
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"+PONG\r\n+PONG\r\n" if arguments[0] == b"PING" else None
         assert (
-            SocketNode(cluster.nodes[0].address).exchange(ping_command(), 2_000.0, Introduction).kind
+            SocketNode(cluster.nodes[0].address).exchange(ping_command(), 2_000.0, Handshake).kind
             is FailureKind.MALFORMED
         )
 
@@ -100,7 +100,7 @@ def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"$9999\r\n" + b"x" * 2_000
         assert (
-            SocketNode(cluster.nodes[0].address).exchange(ping_command(), 2_000.0, Introduction).kind
+            SocketNode(cluster.nodes[0].address).exchange(ping_command(), 2_000.0, Handshake).kind
             is FailureKind.MALFORMED
         )
 
@@ -120,11 +120,11 @@ def test_the_housekeeping_thread_ends_with_a_forgotten_client() -> None:
 def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
     now_ms = 0.0
 
-    class Slow(Introduction):
+    class Slow(Handshake):
         def objection(self, replies: Sequence[Reply]) -> AttemptFailure | None:
             nonlocal now_ms
             now_ms += 5_000.0
-            return Introduction.objection(self, replies)
+            return Handshake.objection(self, replies)
 
     with FakeCluster(1) as cluster:
         node = SocketNode(cluster.nodes[0].address)
@@ -133,7 +133,7 @@ def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytes
             patch.setattr(sockets, "NODE_SILENT_AFTER_MS", 10_000)
             failure = node.exchange(ping_command(), 1_500.0, Slow)
         assert failure.kind is FailureKind.NOT_SENT
-        assert node.exchange(ping_command(), 2_000.0, Introduction) == b"PONG"
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         assert [arguments for arguments in cluster.nodes[0].commands if arguments[0] != b"KV.CLUSTER"] == [[b"PING"]]
         assert cluster.nodes[0].connections_made == 1, "the connection was kept for the next one"
         node.close()

@@ -1,7 +1,7 @@
-"""secret rotate, show: the secret that new nodes need to ask to join.
+"""`secret rotate` and `secret show`: the secret that a new node needs to ask to join.
 
-It never passes the client port, so a password of clients is not enough to learn it: `show` reads it from the data
-directory of a member.
+The secret never passes the client port, so a client password is not enough to learn it. `show` reads it from a member's
+data directory.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict
 
 
 def needed_by(document: dict[str, Any]) -> list[str]:
-    """Who would be cut off if the old secret were dropped now."""
+    """The nodes that would be disconnected if the old secret were dropped now."""
     return [*document.get("missing", []), *([REMOVED] if document.get("owes") else [])]
 
 

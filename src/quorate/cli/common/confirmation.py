@@ -1,7 +1,7 @@
-"""The word of a person before something is done that is hard to undo.
+"""Asks for confirmation before a step that is hard to undo.
 
-Scripts say --yes. Without it and without a terminal nobody could answer, so the command is refused as wrongly used,
-before it has asked the cluster anything.
+Scripts pass --yes. Without it and without a terminal, the command ends with a usage error before it contacts the
+cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def even_if_running_option(function: F) -> F:
 
 
 def check_answerable(yes: bool, as_json: bool) -> None:
-    """Raise `UsageError` if the command would have to ask, and nobody could answer."""
+    """Raise `UsageError` if the command needs confirmation and has no terminal to ask on."""
     if yes:
         return
     if as_json:

@@ -1,7 +1,7 @@
-"""The name of this program, as whoever started it can type it again.
+"""The name by which the user can run this program again.
 
-Messages name commands to copy. `make run` starts a program that is on nobody's PATH, so its plain name would be one
-that the shell does not know.
+Messages contain commands to copy. `make run` starts a program that is not on the PATH, so its plain name would not
+work.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Patience: long jobs outlast the restart of a node, and end with a clear message when nothing comes back.
+"""Retries for long jobs: they outlast a node's restart, and end with a clear message if the cluster stays away.
 
-The measure is the job as a whole: as long as anything succeeds now and then, the job goes on; once nothing has
-succeeded for `patience_s`, it stops. A count of attempts for each row was rejected: with a thousand rows in flight and
-one node slow, some row is always unlucky.
+A job stops when none of its requests has succeeded for `patience_s`.
+
+Rejected: a number of attempts for each row. With a thousand rows in flight and one slow node, some row always runs out.
 """
 
 from __future__ import annotations

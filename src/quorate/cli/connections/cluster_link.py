@@ -1,11 +1,10 @@
-"""Questions to a cluster whose members come and go while a command looks on.
+"""Requests to a cluster whose members change while a command runs.
 
-A change of membership outlives the node through which it was begun: that may be the very one that leaves. So a command
-that follows a change asks the node that it was given, remembers who else is a member, and goes on with the next one
-when a node does not answer. What one node tells may be older than what another told before; the answers carry the
-ring's version, and an older one is not taken for news.
+The node through which a change was started may be the one that leaves. So the link remembers the other members, and
+moves to the next one when a node does not respond. Replies carry the ring version, and those of an older ring are
+ignored.
 
-What may have been done is not repeated: a command that changes something goes elsewhere only if it was not.
+A request that changes something is sent to another node only if it was certainly not done.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from quorate.cli.connections.link import Link, PasswordRefused
 from quorate.core.errors import QuorateError, Unavailable
 
 PATIENCE_S = 60.0
-"""So long a command that looks on bears it that nobody answers."""
+"""How long a command that follows a change waits while no node responds."""
 POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
 
@@ -74,10 +73,10 @@ class ClusterLink:
     def until(
         self, done: Callable[[dict[str, Any]], bool], command: str, version: int, patience_s: float | None = None
     ) -> dict[str, Any]:
-        """Ask `command` again and again until `done` says so of an answer that is not of an older ring than `version`
-        or than the newest one told of; gives that answer.
+        """Repeat `command` until `done` accepts a reply, and return that reply.
 
-        Raises `Unavailable` once nobody has answered for `patience_s`.
+        Replies of a ring older than `version`, or than the newest ring seen, are ignored. Raises `Unavailable` if no
+        node responds for `patience_s`.
         """
         limit_s = PATIENCE_S if patience_s is None else patience_s
         heard_at = time.monotonic()
@@ -120,5 +119,5 @@ class ClusterLink:
 
 
 def pause() -> None:
-    """Between two questions. Whoever calls it has a bound on how often."""
+    """Pause between two requests. The caller bounds the number of pauses."""
     time.sleep(POLL_INTERVAL_S)

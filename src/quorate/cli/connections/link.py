@@ -1,10 +1,9 @@
-"""One connection to one node, for commands that ask a question and end.
+"""One connection to one node, for commands that send a few requests and end.
 
-Deliberately not the client library as a whole: a command makes one or two requests, so learning the ring first would
-cost more than the node's forwarding does, and `--node` has to mean this node and no other. If it names several, the
-first that answers is meant. Connection and error replies are those of the client.
+These commands use only the client's connection and errors, not its routing: fetching the ring costs more than a
+forwarded request, and `--node` must mean exactly that node. If it names several, the first that responds is used.
 
-A command that was given a time limit uses it: what was certainly not done is tried again until then.
+A command with a time limit retries until then whatever was certainly not done.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Why no node answers on a client port: it waits to be a member, it listens elsewhere, or it does not run.
+"""Explains why a client port does not respond: the node is waiting to join, listens elsewhere, or is not running.
 
-A node that waits has no client port yet, but answers health checks. Without them, the advice would be to start a node
-where one is running.
+A waiting node has no client port yet, but answers health checks. Without checking those, the message would advise
+starting a node where one is already running.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """--tls, --ca and --certificate: how commands connect to a cluster with TLS.
 
-All connections of a command are made alike, also those to members that it learns of later, and on other threads. So the
-options are kept here for the whole process, and no command passes them on.
+The options apply to every connection of the process, including those to members that a command discovers later and
+those on other threads. So they are stored here, and commands do not pass them on.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def tls_options(function: F) -> F:
 
 
 def tls_context() -> SSLContext | None:
-    """As the options say; None: without TLS. Raises `CallerError` if a file cannot be used."""
+    """The context for the options; None without TLS. Raises `CallerError` if a file cannot be used."""
     authority, certificate = _options.get("ca"), _options.get("certificate")
     return _context(authority, certificate) if _options.get("tls") or authority or certificate else None
 
@@ -67,7 +67,7 @@ def _context(authority: Path | None, certificate: Path | None) -> SSLContext:
 
 
 def encrypted(connected: socket.socket, host: str, address: str) -> socket.socket:
-    """The same connection, with TLS if the options say so. Raises `CallerError` or `Unavailable` if that fails."""
+    """Wrap the connection in TLS if the options ask for it. Raises `CallerError` or `Unavailable` on failure."""
     context = tls_context()
     if context is None:
         return connected

@@ -1,7 +1,7 @@
-"""bucket list, show, set: what a bucket declares about its keys.
+"""`bucket list`, `show` and `set`: the properties of buckets.
 
-A new n, r or w takes effect when data has moved for it. The nodes do that without this command, which only waits for
-the end, as the commands on members do (`membership`).
+A new n, r or w takes effect after the nodes have moved the data. The command only waits for that, like the commands in
+`cli.membership`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""import and export: whole buckets, in and out."""
+"""`import` and `export`: copy a whole bucket from or to a file."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> Non
 
 @contextlib.contextmanager
 def _reporting(progress: Progress) -> Iterator[None]:
-    """If the import is interrupted, say how far it is."""
+    """Report the progress if the import is interrupted."""
     try:
         yield
     except (Unavailable, CallerError) as error:

@@ -34,7 +34,7 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     content_type: str
     expires_ms: int | None = None
-    """Unix milliseconds; 0: never; None: as the bucket says."""
+    """Unix milliseconds; 0: never; None: the bucket's `ttl` applies."""
 
 
 class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):

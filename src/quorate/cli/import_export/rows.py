@@ -139,7 +139,7 @@ class ExportRows(_LineRows):
         return line
 
     def has_lifetimes(self) -> bool:
-        """False if the export may be of format 1, which had none. Reads until a line tells, then rewinds."""
+        """False if the export may be of format 1, which had no lifetimes. Reads until a line decides, then rewinds."""
         found = any(map(shows_lifetimes, iter(self._next_line, b"")))
         self.seek(0, 0)
         return found

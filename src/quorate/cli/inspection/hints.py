@@ -1,7 +1,6 @@
-"""hints: what each node keeps for others that could not be reached (DeCandia et al., SOSP 2007, §4.6).
+"""`hints`: the writes that each node stores for unreachable replicas (DeCandia et al., SOSP 2007, §4.6).
 
-A view of the reports that `status` shows: the figures come from the holders themselves, so a node that does not answer
-is named as such, and what it keeps is not counted as nothing.
+Each node reports its own figures. A node that does not respond is shown as unknown, not as having no hints.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ def _print(document: dict[str, Any]) -> None:
         share = f"{kept['bytes'] / kept['bytes_max']:.1%} of {size_text(kept['bytes_max'])}"
         if not kept["homes"]:
             table.add_row(name, "none", "0", size_text(0), share)
-        for index, (home, count) in enumerate(kept["homes"].items()):
+        for index, (replica, count) in enumerate(kept["homes"].items()):
             holder = name if index == 0 else ""
-            table.add_row(holder, home, str(count["hints"]), size_text(count["bytes"]), "" if index else share)
+            table.add_row(holder, replica, str(count["hints"]), size_text(count["bytes"]), "" if index else share)
     show_table(table)
     if document["hints"]:
-        each = ", ".join(f"{home} {count['hints']}" for home, count in document["homes"].items())
+        each = ", ".join(f"{replica} {count['hints']}" for replica, count in document["homes"].items())
         click.echo(f"{document['hints']} hints wait for their replicas: {each}")

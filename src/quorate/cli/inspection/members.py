@@ -1,4 +1,4 @@
-"""members: who belongs to the cluster, who would like to, and how many have left."""
+"""`members`: the members, the nodes that are waiting to join, and the number that have left."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is wrong with a cluster, in words: a line for each problem in the documents that `quorate status` asks for."""
+"""The warnings of `quorate status`: one line for each problem in the cluster's reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ring: who owns how much of it, and during a change of membership, how much before and after."""
+"""`ring`: each node's share of the ring, and during a membership change its share before and after."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""staleness: how soon a read sees a write that was acknowledged, for every R and W, by what a node has measured.
+"""`staleness`: how soon a read sees an acknowledged write, for every r and w, from a node's measurements.
 
-What is said is rounded so that it never promises more than was measured: shares are cut off and not rounded up, and
-one that is too near to 1 to be told from it is "more than" what can be told (`resolution` in the document).
+The output never promises more than was measured. Shares are rounded down, and a share that cannot be distinguished from
+1 (`resolution` in the document) is shown as "more than".
 """
 
 from __future__ import annotations

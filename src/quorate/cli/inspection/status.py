@@ -1,4 +1,4 @@
-"""status and where: what the cluster looks like, and why, as one node sees it."""
+"""`status` and `where`: the state of the cluster and the replicas of a key, as one node sees them."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Rows of `quorate status`: a node by itself, or all workers of a host as one.
+"""Rows of `quorate status`: one for a single node, or one for all workers of a host.
 
-What workers own, do and keep is summed, since that is the host's. Of what is good or bad, the worst of them counts:
-whoever looks at one line must not miss the worker that is behind. Quantiles cannot be added up, so theirs are the worst
-as well, which is at least as much as those of all requests together.
+A host's row sums the shares, rates and sizes of its workers. For health it shows the worst worker, so that one that is
+behind stays visible. Quantiles cannot be added, so the row shows the highest, which is an upper bound.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ def status_row(name: str, members: list[Document], opinions: Mapping[str, Docume
     has no opinion)."""
     reports = [member["report"] for member in members]
     rates = _told(reports, "background_rate_per_s")
-    hints = [sum(home["hints"] for home in kept["homes"].values()) for kept in _told(reports, "hints")]
+    hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _told(reports, "hints")]
     free = _told(reports, "disk_free_fraction")
     uptimes = _told(reports, "uptime_s")
     gets, puts = (_requests(reports, kind) for kind in ("get", "put"))
@@ -80,7 +79,7 @@ def _slowest(reports: list[Document], kind: str) -> str:
 
 
 def _told(reports: list[Document], field: str) -> list[Any]:
-    """What those say about `field` that say anything."""
+    """The values of `field` in the reports that have it."""
     return [report[field] for report in reports if report.get(field) is not None]
 
 

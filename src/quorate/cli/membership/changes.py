@@ -1,12 +1,11 @@
-"""join, leave, replace, weight, abort: who belongs to the cluster.
+"""`join`, `leave`, `replace`, `weight`, `relocate` and `abort`: change the members of the cluster.
 
-Each change is planned first: the plan is shown, and begun once the operator says yes. The nodes then carry it out by
-themselves; the command only looks on, and goes on looking through other members if the node that it asked goes away.
+A command shows the plan, and commits it when the operator confirms. The nodes then carry it out. The command only
+follows the progress, through other members if its node goes away.
 
-Changes are one after the other. A command that finds another one under way waits for its end and then plans; and if
-the ring has changed between plan and yes, the plan does not hold any more and is made again. So commands that are given
-at once through several nodes all come to their end. Whether a plan was carried out or taken back is seen from the
-members once it has ended.
+Changes run one at a time. A command waits for a change in progress before it plans, and plans again if the ring changes
+before the confirmation. So concurrent commands all finish. The members after the end of a plan show whether it was
+completed or aborted.
 """
 
 from __future__ import annotations
@@ -167,7 +166,7 @@ def abort_command(node: str, password: str | None, as_json: bool) -> None:
 
 
 def _change(change: dict[str, Any], node: str, password: str | None, as_json: bool, yes: bool, plan_only: bool) -> int:
-    """Plan, ask, begin and look on; gives the exit code."""
+    """Plan, confirm, commit and follow a change; returns the exit code."""
     if not plan_only:
         check_answerable(yes, as_json)
     with ClusterLink(node, password) as link:
@@ -198,7 +197,7 @@ def _planned(link: ClusterLink, change: dict[str, Any]) -> dict[str, Any]:
 
 
 def _wait_for_others(link: ClusterLink) -> None:
-    """Look on until no change is under way."""
+    """Wait until no change is in progress."""
     while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
         click.echo(f"{plan_text(document)}; waiting for its end", err=True)
         watch_plan(link, document)
@@ -207,9 +206,9 @@ def _wait_for_others(link: ClusterLink) -> None:
 def _begin(
     link: ClusterLink, change: dict[str, Any], yes: bool, as_json: bool
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """(the plan, what KV.TRANSFERS says of it once it is begun; None if the ring has changed, so that it is not).
+    """(the plan, the KV.TRANSFERS document after its commit). The document is None if the ring changed first.
 
-    Raises `Abort` if the operator does not want it.
+    Raises `Abort` if the operator declines.
     """
     plan: dict[str, Any] = {}
     try:
@@ -227,7 +226,7 @@ def _begin(
         now = _change_since(link, plan)
         if now is None:
             raise
-        # Begun by another operator in the same moment, or by us and the answer was lost: or not begun.
+        # Either another operator committed it at the same time, or our reply was lost, or it was not committed.
         return plan, now if plan and now["plan"] == plan["id"] else None
     except (OutcomeUnknown, Unavailable) as error:
         if not plan:
@@ -235,16 +234,16 @@ def _begin(
         try:
             now = link.question("KV.TRANSFERS")
         except Unavailable:
-            raise error from None  # What became of the commit counts, not who could have said so.
+            raise error from None  # Only the outcome of the commit matters, not which node reports it.
         if now["plan"] != plan["id"] and now["ring_version"] <= plan["ring_version"]:
             raise
         return plan, now
 
 
 def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
-    """What KV.TRANSFERS says if a change is why something was refused; None if it was refused for what it is.
+    """The KV.TRANSFERS document if another change caused a refusal; None if the request itself was wrong.
 
-    Whoever refuses a commit because the ring has changed may go by the new ring only a moment later.
+    A node that refuses a commit because the ring has changed may adopt the new ring only a moment later.
     """
     give_up_at = time.monotonic() + (CHANGE_SEEN_WITHIN_S if plan else 0.0)
     while True:
@@ -259,7 +258,7 @@ def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | N
 def _look_on(
     link: ClusterLink, change: dict[str, Any], plan: dict[str, Any], begun: dict[str, Any], as_json: bool
 ) -> int:
-    """Wait for the end of a plan that was begun, and say what came of it."""
+    """Wait for the end of a committed plan, and report the outcome."""
     ended = begun
     if begun["plan"] == plan["id"]:
         ended = watch_plan(link, begun)

@@ -1,6 +1,6 @@
-"""Changes of members and buckets in words and figures: what the documents of KV.PLAN, KV.TRANSFERS and KV.MEMBERS say.
+"""Describes changes of members and buckets, from the documents of KV.PLAN, KV.TRANSFERS and KV.MEMBERS.
 
-No terminal and no connection here, so that `status`, `transfers` and the commands that change something say the same.
+It does no IO, so that `status`, `transfers` and the commands that make changes can share the wording.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _STAGES = {
 
 
 def change_text(document: dict[str, Any]) -> str:
-    """Who comes and who goes in a plan under way: "n4 joins, n1 leaves"."""
+    """The nodes that join and leave in a plan: "n4 joins, n1 leaves"."""
     parts = [f"{name} joins" for name in document["joining"]]
     parts += [f"{name} leaves" for name in document["leaving"]]
     parts += [bucket_text(change) for change in document.get("buckets", [])[:BUCKETS_SHOWN_MAX]]
@@ -36,12 +36,12 @@ def bucket_text(change: dict[str, Any]) -> str:
 
 
 def quorum_text(quorum: dict[str, Any]) -> str:
-    """ "n=3 r=2 w=2", and which regions store the bucket if the document says so."""
+    """ "n=3 r=2 w=2", and the bucket's regions if the document lists them."""
     return " ".join(f"{name}={quorum[name]}" for name in ("n", "r", "w", "regions") if name in quorum)
 
 
 def plan_text(document: dict[str, Any]) -> str:
-    """One line about what KV.TRANSFERS says."""
+    """A summary of the KV.TRANSFERS document in one line."""
     version = f"ring version {document['ring_version']}" + (", forced" if document.get("forced") else "")
     if document["plan"] is None:
         return f"no change in progress ({version})"
@@ -53,10 +53,10 @@ def stage_text(document: dict[str, Any]) -> str:
 
 
 class PlanProgress:
-    """How far a plan is, from one document of KV.TRANSFERS to the next.
+    """The progress of a plan over successive KV.TRANSFERS documents.
 
-    A member that is filled says no more how much it took in, so the most that each has said is remembered. Where
-    nodes give no time left, it is estimated from how fast partitions became fewer since the first document.
+    A filled member stops reporting how much it received, so the highest figure of each is kept. If the nodes report no
+    remaining time, it is estimated from the rate of completed partitions.
     """
 
     def __init__(self) -> None:
@@ -121,9 +121,9 @@ def _shortened(ranges: str) -> str:
 
 
 def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
-    """Does the document of KV.MEMBERS, told after `plan` has ended, show what `change` asked for?
+    """True if the KV.MEMBERS document from after the end of `plan` shows what `change` asked for.
 
-    Who joins only now, by another plan, did not join by this one.
+    A node that is joining by a later plan does not count.
     """
     there = [member for member in document["members"] if member["side"] != "joins"]
     if change["kind"] in ("weight", "relocate"):
@@ -137,7 +137,7 @@ def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str,
 
 
 def _is_called(member: dict[str, Any], name: str) -> bool:
-    """Is this member meant by `name`, as `core.ring.workers.called` says?"""
+    """True if `name` refers to this member (`core.ring.workers.called`)."""
     host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
     return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
 

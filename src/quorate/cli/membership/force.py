@@ -1,8 +1,8 @@
-"""force: go on without a majority that is lost for good.
+"""`force`: continue without a majority that is permanently lost.
 
-The one change that nobody decides by consensus, for those who would have to agree are gone. If they are not, two
-clusters go on from here under one name, and what the other one takes in is thrown away. So the operator is told what
-is at stake, and types a word that is not typed by habit.
+This is the only change without consensus. If the lost nodes are in fact running, two clusters continue under one name,
+and the writes of the other one are discarded. So the command explains the risk, and the operator must type an unusual
+word to confirm.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def force_command(
 
 
 def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
-    """The names of those that are left; raises `CallerError` if `lost` names a stranger, or everybody."""
+    """The names of the remaining members. Raises `CallerError` if `lost` names an unknown node, or all nodes."""
     known = [msgspec.convert(member, Member) for member in members]
     gone: list[Member] = []
     for name in lost:

@@ -1,4 +1,4 @@
-"""A plan as tables: who owns and holds how much before and after, what goes from whom to whom, and what it costs."""
+"""A plan as tables: each node's share and data before and after, the transfers between nodes, and their cost."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FLOWS_SHOWN_MAX = 20
 
 
 def print_plan(plan: dict[str, Any], what: str) -> None:
-    """The document of KV.PLAN for people; `what` says in words what it does."""
+    """Print the KV.PLAN document. `what` describes the change."""
     click.echo(f"plan {plan['id']}: {what} (made for ring version {plan['ring_version']})")
     members = plan["members"]
     if members:

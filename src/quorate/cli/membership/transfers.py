@@ -1,7 +1,7 @@
-"""transfers: the change of members or buckets that is under way, and what it waits for.
+"""`transfers`: the change of members or buckets in progress, and what it is waiting for.
 
-`following` is the progress bar of all commands that look on: on stderr, and only on a terminal. Whoever looks on holds
-nothing up: the nodes carry a plan out by themselves, and Ctrl-C ends the looking.
+`following` shows the progress bar for all commands that follow a change: on stderr, and only on a terminal. Ctrl-C ends
+the command, and the nodes continue with the plan.
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ def transfers_command(watch: bool, node: str, password: str | None, as_json: boo
 
 
 def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
-    """Show progress until the plan of `document` has ended; gives the document that says so.
+    """Show progress until the plan of `document` has ended; returns the final document.
 
-    Raises `KeyboardInterrupt` if the operator has seen enough, after saying that the plan goes on.
+    On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
     plan = document["plan"]
     shown: dict[str, bool] = {}
@@ -84,7 +84,7 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _warn(document: dict[str, Any], shown: dict[str, bool]) -> None:
-    """Say who is missing for the plan, once each."""
+    """Report each unreachable node that the plan needs, once."""
     for obstacle in document.get("blocked", []):
         if obstacle not in shown:
             shown[obstacle] = True

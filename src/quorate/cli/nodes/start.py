@@ -114,7 +114,10 @@ def start_command(config: Path | None, attached: bool, supervised: bool, as_json
 
 
 def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfiguration:
-    """What the file, the command line and the environment say. Raises `StartupError`; completes `flags`."""
+    """The configuration from the file, the command line and the environment. Completes `flags`.
+
+    Raises `StartupError`.
+    """
     flags["http_hosts"] = list(flags.get("http_hosts") or ()) or None
     # No flag: others see command lines.
     flags["secret"] = os.environ.get("QUORATE_SECRET") or None

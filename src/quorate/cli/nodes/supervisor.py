@@ -1,11 +1,11 @@
-"""Supervising the processes of several nodes on this machine, for `quorate up` and for `quorate start --workers`.
+"""Supervises several node processes on this machine, for `quorate up` and `quorate start --workers`.
 
-This process only starts the nodes, passes on what they say, and stops them; it holds no data and decides nothing.
+The supervisor starts the nodes, relays their output, and stops them. It holds no data.
 
-- Nodes are in process groups of their own, so Ctrl-C reaches them through us only, in order.
-- Each watches a pipe from us (its stdin): however we end, they end.
-- A node that ends is not started again: whoever runs a cluster wants to know, and a node that dies at every start
-  would hide in a loop. We say how it ended and how to bring it back; the others go on.
+- Each node has its own process group, so Ctrl-C reaches only the supervisor, which stops the nodes in order.
+- Each node watches its stdin, a pipe from the supervisor, and ends when the supervisor ends.
+- A node that ends is not restarted, because a restart loop would hide the fault. The supervisor reports how it ended
+  and how to start it again, and the other nodes keep running.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
 
 
 class RunOptions(msgspec.Struct, frozen=True):
-    """How nodes are run, and how what happens is told."""
+    """How to run the nodes and report their events."""
 
     what: str
     """What one of them is called: a node, or a worker."""
@@ -77,14 +77,14 @@ class Child:
         self.paused = False
         self.cut = False
         self.killed = False
-        """Somebody wanted it to end."""
+        """True if its end was requested."""
 
 
 class Supervisor:
-    """Starts `specs`, passes on what they say, and stops them.
+    """Starts `specs`, relays their output, and stops them.
 
-    `announce` is told of those that run, once all of them are connected with each other; `announce_waiting`, once all
-    are there and some wait to be joined to a cluster. Both speak to people; programs are told by events.
+    `announce` is called when all running nodes are connected to each other, and `announce_waiting` when all have
+    started and some are waiting to join. Both print for people; programs read the events.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Supervisor:
         self._control = Control(lambda: self._children, self._start_again, lambda text: self._say(text, "yellow"))
 
     async def run(self) -> int:
-        """Returns the exit code: 0 if they ran until they were told to stop, or all have left their cluster."""
+        """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_stop_signal)
@@ -149,7 +149,7 @@ class Supervisor:
         return bool(living) and all(child.ready and names <= child.peers | {child.spec.name} for child in living)
 
     def _waiting(self) -> list[Child]:
-        """Those that wait to be joined, as soon as all others are ready; nobody before that."""
+        """The nodes that are waiting to join, once all others are ready; empty before that."""
         living = self._living()
         if not all(child.ready or child.waits_at for child in living):
             return []
@@ -181,7 +181,7 @@ class Supervisor:
             await self._start(self._children[name].spec)
 
     async def _follow(self, child: Child) -> None:
-        """Pass on what a node says until it ends."""
+        """Relay a node's output until it ends."""
         assert child.process.stdout is not None
         assert child.process.stderr is not None
         await asyncio.gather(self._read_events(child, child.process.stdout), _copy_log(child, child.process.stderr))

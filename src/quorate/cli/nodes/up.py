@@ -84,7 +84,7 @@ def up_command(
 
 
 def _announce(plan: LocalCluster, children: list[Child]) -> None:
-    """Say that the cluster serves, where, and what to try."""
+    """Print the cluster's addresses, and commands to try."""
     verb = "created" if plan.created else "resumed"
     members = {member.name: member for member in plan.cluster.ring.members}
     hosts = by_host(children, lambda child: (child.spec.name, members[child.spec.name].host))

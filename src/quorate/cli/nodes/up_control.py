@@ -1,8 +1,7 @@
-"""What `quorate up` does to its nodes when somebody asks for it at one of them (`core.local_control`).
+"""Injects the faults that clients request through a node of `quorate up` (`core.local_control`).
 
-Signals are what the operating system does to processes anyway; a cut is the node's own doing, since no process can cut
-another one's connections without rights that nobody should have to give. Nothing here touches a process that `up` has
-not started itself.
+Processes are controlled with signals. A node cuts its own connections, because doing so from outside would need special
+privileges. Only processes that `up` started are affected.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class ControlledChild(Protocol):
 
 
 class Control:
-    """Answers what nodes pass on. `children`: by name; `start` starts one of them anew; `say` tells the terminal."""
+    """Handles requests that nodes pass on. `children`: by name; `start` restarts one; `say` prints a line."""
 
     def __init__(
         self,
@@ -45,7 +44,7 @@ class Control:
         self._say = say
 
     async def answer(self, asker: ControlledChild, question: dict[str, Any]) -> None:
-        """Do what `question` asks for, and tell the node that asked."""
+        """Carry out `question`, and reply to the node that sent it."""
         name, action = question.get("node"), question.get("action")
         result: LocalNodes | LocalRefusal = self.nodes()
         if name is not None or action is not None:

@@ -1,21 +1,21 @@
-"""A host with several workers, `quorate start --workers K`: which processes it has, and what each is started with.
+"""The processes of a host with several workers (`quorate start --workers K`), and their command lines.
 
-Each worker is started as a node by itself, `quorate start` with its own name, directory and ports, and with whatever
-else was said of the host. What is decided here is only what the workers cannot decide alone: that they are K, for good;
-their addresses, one after the other from those of the first; and how a new directory becomes a member:
+Each worker is an ordinary `quorate start` with its own name, directory and ports, plus the host's options. This module
+decides only what a worker cannot decide alone: their number, which is permanent; their consecutive addresses; and how a
+new directory becomes a member:
 
-    a host that is new                  makes a cluster of its workers, as `quorate up` does (see `identity`)
-    --cluster FILE                      the members n4.1, n4.2, … of that file, if the host is n4
-    --join HOST:PORT                    each waits to be joined; `quorate join n4` takes them all in by one plan
-    --peers HOST:PORT,…                 all workers of all these hosts make a cluster; each host has as many
-    a worker whose directory is lost    is the member that its siblings' cluster file knows, and is filled anew
+    a new host                          founds a cluster of its workers, as `quorate up` does
+    --cluster FILE                      becomes the members n4.1, n4.2, … of that file, if the host is n4
+    --join HOST:PORT                    each worker waits; `quorate join n4` adds all of them in one plan
+    --peers HOST:PORT,…                 the workers of all these hosts, equally many on each, found a cluster
+    a worker that lost its directory    resumes its identity from the other workers' cluster file, and is refilled
 
-The last must come before --join: who runs the same command again and again (a service) never wants a second n4.2, and
-without either a worker with an empty directory would make a cluster of its own.
+The last rule takes precedence over --join. A service repeats the same command at every start, and must neither add a
+second n4.2 nor found a new cluster.
 
-Rejected: threads or several loops in one process (one interpreter is one core); forking after the start (a store and a
-loop do not survive a fork); one listening port for all workers (`SO_REUSEPORT`; clients go straight to a key's replica,
-so they must be able to name it).
+Rejected: threads or several loops in one process (one interpreter uses one core); forking after the start (a store and
+a loop do not survive a fork); one port for all workers with `SO_REUSEPORT` (clients must be able to address a key's
+replica).
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def has_workers(configuration: NodeConfiguration) -> bool:
 
 
 def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: Mapping[str, Any]) -> int:
-    """Run the workers until told to stop; returns the exit code. `flags`: what the command line said, by setting."""
+    """Run the workers until they are stopped; returns the exit code. `flags`: settings from the command line."""
     if not configuration.data:
         raise StartupError("a host with workers needs a data directory. Add --data DIR")
     keep_private()
@@ -111,7 +111,7 @@ class WorkerHost:
         self.workers = configuration.workers
 
     def prepare(self) -> None:
-        """Settle who the workers are, and write it down if the host is new. Raises `StartupError`."""
+        """Determine the workers, and record them if the host is new. Raises `StartupError`."""
         known = read_host_file(self._path)
         if known is None:
             self._begin()
@@ -150,13 +150,13 @@ class WorkerHost:
         return options
 
     def announce(self, children: list[Child]) -> None:
-        """Say on stderr that the workers serve, and where."""
+        """Print the workers' addresses on stderr."""
         mark_served(self._directory.cluster_path)
         (line,) = host_lines([(self.name, [child.listen for child in children])])
         self._say(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
 
     def announce_waiting(self, children: list[Child]) -> None:
-        """Say on stderr how the workers that wait are joined, all at once."""
+        """Print the command that joins all waiting workers, on stderr."""
         names = ", ".join(child.spec.name for child in children)
         command = f"{program_name()} join {self.name} --node {children[0].waits_at}"
         self._say(f"{names}: take them all into the cluster by one plan with: {command}", "waiting")
@@ -237,14 +237,14 @@ class WorkerHost:
                     bind(address, kind).close()
 
     def _addresses_of_first(self) -> tuple[dict[str, str], dict[str, str]]:
-        """Of the first worker, if it is new: where it listens, and what others are told."""
+        """The listening and advertised addresses of the first worker, if it is new."""
         cluster = given_cluster(self._configuration)
         return addresses_of_new(
             self._configuration, self._configuration.password or (cluster.password if cluster else "")
         )
 
     def _addresses(self, index: int) -> dict[str, str]:
-        """What this worker listens on and tells others, as far as it must be said."""
+        """The listening and advertised addresses that this worker must be given."""
         configuration = self._configuration
         given = {
             f"{kind}_{what}": getattr(configuration, f"{kind}_{what}")

@@ -1,4 +1,4 @@
-"""Hosts with several workers, for people: one line for each, and their addresses as one."""
+"""Shows a host with several workers as one line, with one address range."""
 
 from __future__ import annotations
 

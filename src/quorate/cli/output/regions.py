@@ -1,4 +1,4 @@
-"""Regions in the output of commands: nothing where there is one."""
+"""Regions in the output of commands. A cluster with one region shows none."""
 
 from __future__ import annotations
 

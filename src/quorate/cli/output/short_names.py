@@ -1,9 +1,7 @@
-"""Long host names on a screen: what all of them end in is left out.
+"""Shortens long host names on screen by removing their common suffix.
 
-The nodes of a cluster are often called quorate-17.quorate.production.svc.cluster.local, with the same end for all. A
-table of such names has no room for anything else. Commands that name a node accept the short name as well
-(`core.ring.workers`). Commands to copy, which documents have in `backquotes`, stay as they are: they may contain
-addresses.
+Names such as quorate-17.quorate.production.svc.cluster.local would fill a table. Commands that take a node name also
+accept the short one (`core.ring.workers`). Commands in `backquotes` stay unchanged, because they may contain addresses.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""What commands show: JSON for scripts, tables and progress bars for people.
+"""The output of commands: JSON for scripts, tables and progress bars for people.
 
-Tables and bars are those of rich, which is imported only when one is really shown: it costs more than all the rest of a
-command.
+Tables and bars use rich. Importing it takes longer than the rest of a command, so it is imported only when needed.
 """
 
 from __future__ import annotations
@@ -40,8 +39,7 @@ def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) 
 
 
 def screen_width() -> int | None:
-    """Characters in a line of the terminal, or as COLUMNS says. None: the output goes to a file or a program, which
-    must not lose anything to an imagined screen."""
+    """The width of the terminal, or COLUMNS. None if the output goes to a file or pipe, where nothing may be cut."""
     if sys.stdout.isatty() or "COLUMNS" in os.environ:
         return shutil.get_terminal_size().columns
     return None

@@ -1,7 +1,7 @@
-"""backup: every node writes a copy of its store to a folder, at the same time (see `server.backups`).
+"""`backup`: all nodes write a copy of their store to a folder at the same time (see `server.backups`).
 
-The nodes do the work; this command starts them all at once, looks on, and adds up. So what a node writes, it writes to
-its own disk, or to a place that all nodes reach under the same path.
+The command starts the nodes' work, follows it, and adds up the results. Each node writes to its own disk, or to shared
+storage that all nodes reach by the same path.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""repair: one pass of anti-entropy now, through every node of the cluster in turn (SOSP 2007, §4.7).
+"""`repair`: run one pass of anti-entropy now, on each node in turn (SOSP 2007, §4.7).
 
-Replicas compare by themselves all the time; this is for those who do not want to wait, and for after a disk's trouble:
-each node first reads all of its records and checks them against their checksums, then compares with every other. The
-nodes do the work and keep the progress; this command begins it, looks on (a node that is at work answers a question
-about it after a moment, not at once) and adds up. Interrupted, it leaves the pass
-of the node at work to its end.
+Replicas compare continuously; this command is for an immediate check, for example after a disk fault. Each node
+verifies the checksums of all its records, and then compares with every other node. The command starts each pass,
+follows it, and adds up the results. A busy node delays its progress replies briefly. If the command is interrupted, the
+current node finishes its pass.
 """
 
 from __future__ import annotations

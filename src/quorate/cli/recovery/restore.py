@@ -1,8 +1,8 @@
-"""restore: read all parts of a backup as one sorted stream, and send each key's merged record to a running cluster.
+"""`restore`: read all parts of a backup as one sorted stream, and send each key's merged record to a running cluster.
 
-The cluster merges what comes with what it has, so everything here may be repeated, and the cluster may be of any size.
-A merge respects later writes and deletes. Who wants old values back in a bucket that is in use would see nothing
-happen, or find them beside the present ones; so a bucket that holds anything is refused unless `--merge` is given.
+The cluster merges these records with its own, so a restore can be repeated, and the cluster can have any size. A merge
+respects later writes and deletes: in a bucket that is in use, old values would not return, or would appear as siblings.
+So a bucket that holds data is refused without `--merge`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Calls of the asynchronous client: from a command to its reply.
+"""Runs the commands of the asynchronous client.
 
-The first attempt of a call is made inline: pick a node, write, await one future. Only if that fails, an `Operation`
-(the retry policy) takes over from there, with the very failure that the first attempt met.
+The first attempt is inline: pick a node, write, and await one future. If it fails, an `Operation` (the retry policy)
+continues from that failure.
 
-What belongs to an event loop, such as connections and tasks, is a `Session`. A client has one for each loop that it is
-used in: another `asyncio.run`, a loop in another thread, or one in a forked child. One task a session keeps house.
+A `Session` holds the connections and tasks of one event loop, including one housekeeping task. A client has a session
+for each loop that uses it: another `asyncio.run`, another thread, or a forked child.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from time import monotonic
 from typing import NoReturn
 
 from quorate.client.connections.call_queue import CLOSED
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
 from quorate.client.connections.streams import LONG_TURN_MS, StreamNode, Traffic, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
@@ -37,7 +37,7 @@ from quorate.core.limits import (
 
 
 class Session:
-    """What a client has in one event loop: connections, the ring, and a task that keeps house."""
+    """A client's state in one event loop: connections, the ring, and the housekeeping task."""
 
     def __init__(
         self, seeds: Sequence[str], password: str | None, router: Router[StreamNode], tls: SSLContext | None = None
@@ -85,14 +85,14 @@ class Session:
         traffic = self.traffic
         waited = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
         if waited:
-            await self._stand_in_line(command, bucket, total_ms)
+            await self._wait_in_queue(command, bucket, total_ms)
         started_ms = monotonic() * 1000.0
         node = self._first_choice(command, bucket)
         if node is None:
             return await self._pursue(None, command, bucket, None, 0.0, total_ms, started_ms)
         if not (node.connections or waited):
             # Connecting takes turns of the loop, and this one may start many more calls.
-            await self._stand_in_line(command, bucket, total_ms)
+            await self._wait_in_queue(command, bucket, total_ms)
             started_ms = monotonic() * 1000.0
         far_ms = self.router.far_ms(bucket, command)
         attempt_ms = self.router.attempt_ms(node, command, total_ms, total_ms, 0, far_ms)
@@ -125,8 +125,8 @@ class Session:
                 return before
         return node
 
-    async def _stand_in_line(self, command: Command, bucket: bytes, total_ms: float) -> None:
-        """Wait for the turn of a call whose time limit has not begun; raises its outcome if the turn never comes."""
+    async def _wait_in_queue(self, command: Command, bucket: bytes, total_ms: float) -> None:
+        """Wait in the queue, before the call's time limit starts. Raises the call's error if its turn never comes."""
         joined_ms = now_ms()
         reason = await self.traffic.room(total_ms, retry=False)
         now = now_ms()
@@ -207,10 +207,10 @@ class Session:
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
-            introduction = Introduction(self._password, self.router.cluster_id, self._tls)
-            if introduction.first_login:
+            handshake = Handshake(self._password, self.router.cluster_id, self._tls)
+            if handshake.first_login:
                 timeout_ms += LOGIN_PATIENCE_MS
-            node.opening = asyncio.ensure_future(open_connection(node, self.traffic, introduction, timeout_ms))
+            node.opening = asyncio.ensure_future(open_connection(node, self.traffic, handshake, timeout_ms))
             node.opening.add_done_callback(lambda _: setattr(node, "opening", None))
         return node.opening
 
@@ -264,7 +264,7 @@ class Session:
             node.probed()
 
     async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
-        """One attempt with a timer of its own, for those who see to it that the others' time limits are kept."""
+        """One attempt with its own timer, for the task that enforces the time limits of other calls."""
         timeout_ms += node.distance_ms
         more_ms = self._first_login_ms() + node.connect_ms(TLS_PATIENCE_MS)
         try:
@@ -330,7 +330,7 @@ class Session:
 
 
 class AsyncCalls:
-    """Runs commands on a cluster, from any event loop, one after the other or several at once."""
+    """Runs commands on a cluster, from any number of event loops."""
 
     def __init__(
         self,
@@ -352,7 +352,7 @@ class AsyncCalls:
         raise TypeError(commands.NOT_PICKLED)
 
     async def start(self) -> None:
-        """Learn the ring from the first seed that tells it; raises `Unavailable` or `CallerError`."""
+        """Fetch the ring from the first seed that responds. Raises `Unavailable` or `CallerError`."""
         try:
             await self._session.connect(self.timeout_ms)
         except BaseException:
@@ -374,7 +374,7 @@ class AsyncCalls:
                 with contextlib.suppress(RuntimeError):  # That loop is closed.
                     loop.call_soon_threadsafe(session.close)
         if ending is not None:
-            await asyncio.wait([ending])  # Whatever it ended with is no concern of the one who closes.
+            await asyncio.wait([ending])  # Its error is irrelevant to the caller of `close`.
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.

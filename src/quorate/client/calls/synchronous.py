@@ -1,13 +1,13 @@
-"""Calls of the synchronous client: from a command to its reply, on the caller's own thread.
+"""Runs the commands of the synchronous client, on the caller's thread.
 
-What belongs to a process, such as sockets and threads, is a `Session`. A forked child notices at its first call that it
-has another process's session, and makes its own with the same ring. It takes no lock to do so, because a
-thread that the child does not have may have held it: if two threads make a session at once, the later one stays.
+A `Session` holds the sockets and threads of one process. At its first call, a forked child creates its own session with
+the same ring. It takes no lock for that, because a thread of the parent may have held it. If two threads create a
+session at the same time, the later one stays.
 
-One daemon thread a session keeps house, so that a node in doubt is probed by nobody's call. It holds the session by a
-weak reference: a client that was forgotten without `close` goes, and the thread with it.
+Each session has a daemon thread for housekeeping, so calls never probe a node in doubt. The thread holds only a weak
+reference to the session, and ends when an unclosed client is collected.
 
-Rejected: `os.register_at_fork` for this. It does not run when uWSGI forks.
+Rejected: `os.register_at_fork`. It does not run when uWSGI forks.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from threading import Thread
 from time import sleep
 from typing import TYPE_CHECKING, NoReturn
 
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
 from quorate.client.policy.pauses import Pauses
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class Session:
-    """What a client has in one process: connections, the ring, and a thread that keeps house. Safe for threads."""
+    """A client's state in one process: connections, the ring, and the housekeeping thread. Safe for threads."""
 
     def __init__(
         self, seeds: Sequence[str], password: str | None, router: Router[SocketNode], tls: SSLContext | None = None
@@ -54,9 +54,9 @@ class Session:
         self._attention: SimpleQueue[None] = SimpleQueue()
         self._keeper: Thread | None = None
 
-    def introduction(self) -> Introduction:
+    def handshake(self) -> Handshake:
         """For a connection that is opened now: the ring may have been learned since the last one."""
-        return Introduction(self._password, self.router.cluster_id, self._tls)
+        return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def call_keeper(self) -> None:
         """There may be something to do beside the calls. The thread is started if there is none."""
@@ -91,7 +91,7 @@ class Session:
     def _ask(self, node: SocketNode, command: Command, timeout_ms: float) -> Reply:
         """One attempt for which a node that is far away has more time."""
         timeout_ms += node.distance_ms
-        return node.exchange(command, timeout_ms, self.introduction, timeout_ms + node.connect_ms(TLS_PATIENCE_MS))
+        return node.exchange(command, timeout_ms, self.handshake, timeout_ms + node.connect_ms(TLS_PATIENCE_MS))
 
     def connect(self, total_ms: float) -> None:
         """Learn the ring for the first time; raises `Unavailable` or `CallerError`.
@@ -152,7 +152,7 @@ class Session:
             Thread(target=lambda: answer.put(work()), name="quorate-seed", daemon=True).start()
         with contextlib.suppress(Empty):
             return answer.get(timeout=patience_ms / 1000)
-        judges = self.introduction().first_login and node.heard_ms > began_ms
+        judges = self.handshake().first_login and node.heard_ms > began_ms
         with contextlib.suppress(Empty):
             return answer.get(timeout=max(LOGIN_PATIENCE_MS if judges else 0, 3 * node.distance_ms) / 1000)
         asked[node] = answer
@@ -207,7 +207,7 @@ class SyncCalls:
         raise TypeError(commands.NOT_PICKLED)
 
     def start(self) -> None:
-        """Learn the ring from the first seed that tells it; raises `Unavailable` or `CallerError`."""
+        """Fetch the ring from the first seed that responds. Raises `Unavailable` or `CallerError`."""
         session = self._session
         try:
             session.connect(self.timeout_ms)
@@ -239,7 +239,7 @@ class SyncCalls:
             if node is None:
                 sleep(limit_ms / 1000)
             else:
-                reply = node.exchange(command, limit_ms, session.introduction, operation.remaining_ms(now))
+                reply = node.exchange(command, limit_ms, session.handshake, operation.remaining_ms(now))
                 if command.accepts(reply):
                     operation.succeeded(node)
                     return reply

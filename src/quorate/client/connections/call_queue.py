@@ -1,11 +1,10 @@
-"""The queue of calls that an asynchronous client cannot send yet, because enough others are in flight.
+"""The queue of calls that an asynchronous client cannot send yet, because too many are in flight.
 
-A program may start ten thousand calls in one turn of its event loop. Then neither the time that the loop takes to start
-them, nor the time that the others need, says anything about the cluster. So the time limit of a call begins when its
-turn comes. Until then it gives up only if no turn has come to any call for as long as its time limit, or after
-`CALL_WAITING_MAX_MS`.
+A program may start ten thousand calls in one turn of its event loop, and their waiting time then reveals nothing about
+the cluster. So a call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved
+for its whole time limit, or after `CALL_WAITING_MAX_MS`.
 
-No timers here: the sweep over everything in flight calls `give_up` as well.
+The queue has no timers: the sweep in `streams` calls `give_up`.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class CallQueue:
         self.moved_ms = 0.0
         """When the last call was let in, or the loop was too busy to let one in."""
         self._look_at_ms = inf
-        """Nobody gives up before this moment."""
+        """No call times out before this moment."""
 
     def join(self, turn: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
         """Wait at the end of the queue or, for a `retry` that has no more than `patience_ms` left, at its beginning."""
@@ -71,7 +70,7 @@ class CallQueue:
                 room -= 1
 
     def give_up(self, now_ms: float) -> None:
-        """Send away those who have waited long enough."""
+        """Fail the calls that have waited too long."""
         if now_ms < self._look_at_ms:
             return
         left: deque[Waiting] = deque()

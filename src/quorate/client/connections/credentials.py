@@ -1,7 +1,6 @@
-"""A password, with the name of its user if that is not `default`.
+"""A password, with its user's name if that is not `default`.
 
-It travels wherever a password does: most clients have no user of their own, and nothing but the first command of a
-connection asks for the name.
+It is passed on like a plain password, because only the first command of a connection needs the name.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ def share_ms(remaining_ms: float, others: int) -> float:
 
 
 def not_connected(error: OSError | UnicodeError) -> AttemptFailure:
-    """What an attempt comes to that found no address, or nobody there."""
+    """The failure of an attempt that could not resolve the name or connect."""
     errno = getattr(error, "errno", None)
     # asyncio words its errors in its own way, and those of a look-up have negative numbers.
     reason = os.strerror(errno) if errno and errno > 0 else getattr(error, "strerror", None) or error

@@ -1,25 +1,23 @@
-"""The first words on a new connection: the password, and the question whose node this is.
+"""The first commands on a new connection: log in, and check the node's cluster.
 
-An address outlives the node behind it. A client whose cluster has ended goes on trying the same addresses, and another
-cluster may have been started there; it would take the client's writes and acknowledge them. So no
-connection carries a command before its node has named the cluster that the client knows. A connection ends with the
-process behind it, so once for each connection is enough.
+Another cluster may start at the addresses of one that has ended, and would acknowledge the client's writes. So a
+connection carries no command until its node has named the expected cluster. Once for each connection is enough, because
+a connection ends with its process.
 
-The question also shows the node this client's clock, by which it judges later writes (`Command.dated`). If the answer
-took long, the node may have stood still while the question lay in its buffers, and takes the clock to be that much
-slower. So the shells then ask a second time.
+The check also sends the client's clock, by which the node judges later writes (`Command.dated`). A node that stalled
+before reading it would take that clock to be slow, so the client repeats the check after a slow reply.
 
 Invariants:
-- both words leave in one write: to a node that answers promptly, connecting takes one round trip more than TCP does;
-- whatever is wrong with the answers, the command that was to follow has not been sent, and the failure says so;
-- who cannot name the cluster is refused like who names another one;
-- nodes judge a password slowly, and count those that are wrong. So the first login is not given up like a question to
-  a node that may be dead: a PING before it shows that the node answers, and then it gets `LOGIN_PATIENCE_MS`;
-- a refused password speaks against this node only, for it may not know a new one yet. It is the caller's mistake once
-  no node accepts it.
+- Both commands are sent in one write, so the handshake normally costs one round trip.
+- If the handshake fails, the caller's command has not been sent, and the failure reports that.
+- A node that cannot name its cluster is refused like one that names another.
+- Nodes check passwords slowly, and count wrong ones. So a PING first shows that the node responds, and the first login
+  then gets `LOGIN_PATIENCE_MS`.
+- One node's refusal of the password is not final, because it may not have a new password yet. It becomes a
+  `CallerError` when no node accepts it.
 
-Rejected: the cluster's id in every request, which the hot path would pay for; and asking for the ring in place of the
-id, which may be a hundred kilobytes where 32 bytes do.
+Rejected: the cluster id in every request, which would slow the hot path; fetching the ring instead of the id, which can
+take a hundred kilobytes instead of 32 bytes.
 """
 
 from __future__ import annotations
@@ -40,8 +38,8 @@ _ID_BYTES_SHOWN: Final = 64
 _TOLD_AT_FIRST: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
 
 
-class Introduction(msgspec.Struct, frozen=True):
-    """What to say on a new connection, and whether the answers are good."""
+class Handshake(msgspec.Struct, frozen=True):
+    """The commands for a new connection, and the check of their replies."""
 
     password: str | None = None
     """None: the cluster is expected to ask for none."""
@@ -76,7 +74,7 @@ class Introduction(msgspec.Struct, frozen=True):
         """
         commands = self.commands()
         if self.cluster_id is not None and len(replies) >= len(commands):
-            # First of all: a cluster without a password refuses ours, and then says its name all the same.
+            # Check this first: a cluster without a password refuses ours, but still reports its name.
             told = replies[len(commands) - 1]
             if isinstance(told, bytes) and told != self.cluster_id.encode():
                 shown = told[:_ID_BYTES_SHOWN].decode("ascii", "backslashreplace")
@@ -89,7 +87,7 @@ class Introduction(msgspec.Struct, frozen=True):
         return None
 
     def not_connected(self, error: OSError | UnicodeError) -> AttemptFailure:
-        """Why there is no connection on which any of this could be said."""
+        """The failure for a connection that could not be opened."""
         if self.tls is not None:
             from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
 

@@ -1,7 +1,7 @@
-"""Opening a connection of the asynchronous client: to an address behind the node's name, and through the introduction.
+"""Opens a connection of the asynchronous client: resolve the node's name, connect, and run the handshake.
 
-Here a node's distance is learned. What the kernel of its machine needs to accept a connection is the way there and
-back, whatever the node itself is doing. So if the answer to the introduction took much longer, the node stood still.
+The TCP connect measures the node's distance, because the kernel accepts it even if the node is busy. A handshake that
+takes much longer shows that the node stalled.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ssl import SSLContext
 from typing import Any, cast
 
 from quorate.client.connections.dns import Address, look_up, numeric, share_ms
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
@@ -27,26 +27,26 @@ def _resolve(future: asyncio.Future[Any], result: object) -> None:
 
 
 async def open_connection(
-    node: StreamNode, traffic: Traffic, introduction: Introduction, timeout_ms: float
+    node: StreamNode, traffic: Traffic, handshake: Handshake, timeout_ms: float
 ) -> AttemptFailure | None:
-    """Add a connection to `node` once it has answered the introduction well; a failure says why there is none."""
+    """Add a connection to `node` after a successful handshake, or return the failure."""
     if (denial := node.recent_denial(now_ms())) is not None:
         return denial
     made: list[Connection] = []
     ready = False
     try:
         async with asyncio.timeout(timeout_ms / 1000) as limit:
-            connection, way_ms = await _connect(node, traffic, introduction.tls, now_ms() + timeout_ms, made)
+            connection, way_ms = await _connect(node, traffic, handshake.tls, now_ms() + timeout_ms, made)
             node.farther(way_ms, not node.connections)
             needed_s = traffic.loop.time() + node.connect_ms(0) / 1000
             limit.reschedule(max(limit.when() or 0, needed_s))
-            if introduction.first_login:
+            if handshake.first_login:
                 began_ms = now_ms()
                 reply = await connection.send(ping_command().head, timeout_ms, began_ms)
                 node.farther(now_ms() - began_ms, not node.connections)
-                if (objection := introduction.objection_to_ping(reply)) is not None:
+                if (objection := handshake.objection_to_ping(reply)) is not None:
                     return objection
-            if (objection := await _introduce(connection, introduction, timeout_ms, way_ms)) is not None:
+            if (objection := await _run_handshake(connection, handshake, timeout_ms, way_ms)) is not None:
                 return objection
             if connection not in traffic.connections:
                 return AttemptFailure(FailureKind.NOT_SENT, "the node closed the connection at once")
@@ -57,32 +57,32 @@ async def open_connection(
     except TimeoutError:
         return AttemptFailure(FailureKind.NOT_SENT, f"no connection within {timeout_ms:.0f} ms")
     except (OSError, UnicodeError) as error:
-        return introduction.not_connected(error)
+        return handshake.not_connected(error)
     finally:
         if not ready:
             for unused in made:
                 unused.abort(FailureKind.NOT_SENT, "the connection could not be used")
 
 
-async def _introduce(
-    connection: Connection, introduction: Introduction, timeout_ms: float, way_ms: float
+async def _run_handshake(
+    connection: Connection, handshake: Handshake, timeout_ms: float, way_ms: float
 ) -> AttemptFailure | None:
-    """Go through the introduction; asks again if the answer took much longer than the way there and back."""
+    """Run the handshake, and repeat it if the reply took much longer than a round trip."""
     node = connection.node
     took_ms = inf
     for _ in range(2):
         now = now_ms()
         answers = [
-            connection.send(command.payload(timeout_ms, now), timeout_ms, now) for command in introduction.commands()
+            connection.send(command.payload(timeout_ms, now), timeout_ms, now) for command in handshake.commands()
         ]
-        objection = introduction.objection([await answer for answer in answers])
-        node.introduced(objection, now_ms())
+        objection = handshake.objection([await answer for answer in answers])
+        node.handshake_ended(objection, now_ms())
         if objection is not None:
             return objection
         took_ms = min(took_ms, now_ms() - now)
         if took_ms < way_ms + NODE_SILENT_AFTER_MS:
             break
-    if introduction.password is None:  # To judge one takes a node longer than the way.
+    if handshake.password is None:  # To judge one takes a node longer than the way.
         node.farther(took_ms, not node.connections)
     return None
 

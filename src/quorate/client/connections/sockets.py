@@ -24,7 +24,7 @@ from weakref import WeakSet
 import hiredis
 
 from quorate.client.connections.dns import Address, look_up, numeric, share_ms
-from quorate.client.connections.handshake import Introduction
+from quorate.client.connections.handshake import Handshake
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, told_late
@@ -133,9 +133,9 @@ class SocketNode(Node):
         """When the last reply came."""
 
     def exchange(
-        self, command: Command, attempt_ms: float, introduce: Callable[[], Introduction], remaining_ms: float = 0.0
+        self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float = 0.0
     ) -> Reply:
-        """One attempt at this node: a reply, or an `AttemptFailure`. `introduce` is asked if it has to connect.
+        """One attempt at this node: a reply, or an `AttemptFailure`. `new_handshake` is called if it has to connect.
 
         Connecting to a node that is far away may take more than `attempt_ms`, up to `remaining_ms` in all.
         """
@@ -149,11 +149,11 @@ class SocketNode(Node):
         started_ms = now_ms()
         deadline_ms = started_ms + attempt_ms
         if idle is None:
-            introduction = introduce()
+            handshake = new_handshake()
             last_ms = max(deadline_ms, started_ms + remaining_ms)
-            connection = self._open(started_ms + self.connect_ms(attempt_ms), last_ms, introduction)
+            connection = self._open(started_ms + self.connect_ms(attempt_ms), last_ms, handshake)
             started_ms = now_ms()
-            if introduction.first_login:
+            if handshake.first_login:
                 deadline_ms = started_ms + attempt_ms
             else:
                 deadline_ms = max(deadline_ms, min(last_ms, started_ms + 2 * self.distance_ms))
@@ -181,7 +181,7 @@ class SocketNode(Node):
         return reply
 
     def _note_wait(self, command: Command, since_ms: float) -> None:
-        """The time that a call waits for a connection does not count if the node has answered others meanwhile."""
+        """Waiting for a connection does not count towards a call's time limit while the node answers other calls."""
         if self.heard_ms > since_ms and command.waited_ms < CALL_WAITING_MAX_MS:
             command.waited_ms += now_ms() - since_ms
 
@@ -233,26 +233,26 @@ class SocketNode(Node):
                     return connection
                 self._drop(connection.socket)
 
-    def _open(self, deadline_ms: float, last_ms: float, introduction: Introduction) -> Connection | AttemptFailure:
-        """A connection whose node has answered the introduction well.
+    def _open(self, deadline_ms: float, last_ms: float, handshake: Handshake) -> Connection | AttemptFailure:
+        """A connection that has passed the handshake.
 
-        If the node turns out to be far away, it has more time than until `deadline_ms`, but none after `last_ms`.
+        For a distant node, the limit extends from `deadline_ms` up to `last_ms`.
         """
         deadline_ms = min(deadline_ms, last_ms)
         if (denial := self.recent_denial(now_ms())) is not None:
             self._idle.put(None)  # Another thread may wait for the place that this one did not take.
             return denial
         try:
-            tls = introduction.tls
+            tls = handshake.tls
             connected = self._connect(deadline_ms) if tls is None else self._encrypt(deadline_ms, tls)
         except (TimeoutError, Empty):
             return AttemptFailure(FailureKind.NOT_SENT, "no connection in time")
         except (OSError, UnicodeError) as error:
-            return introduction.not_connected(error)
+            return handshake.not_connected(error)
         connection = Connection(connected)
         deadline_ms = max(deadline_ms, min(last_ms, now_ms() + 2 * self.distance_ms))
         try:
-            objection = self._introduce(connection, introduction, deadline_ms)
+            objection = self._run_handshake(connection, handshake, deadline_ms)
         except BaseException:
             self._drop(connected)
             raise
@@ -262,15 +262,13 @@ class SocketNode(Node):
         self.measured = True
         return connection
 
-    def _introduce(
-        self, connection: Connection, introduction: Introduction, deadline_ms: float
-    ) -> AttemptFailure | None:
-        """Go through the introduction; asks again if the answer took much longer than the way there and back."""
-        commands = introduction.commands()
-        if introduction.first_login:
+    def _run_handshake(self, connection: Connection, handshake: Handshake, deadline_ms: float) -> AttemptFailure | None:
+        """Run the handshake, and repeat it if the reply took much longer than a round trip."""
+        commands = handshake.commands()
+        if handshake.first_login:
             now = now_ms()
             reply = connection.exchange(ping_command().head, max(1.0, deadline_ms - now))
-            if (objection := introduction.objection_to_ping(reply)) is not None:
+            if (objection := handshake.objection_to_ping(reply)) is not None:
                 return objection
             self.heard_ms = now_ms()
             self.farther(self.heard_ms - now, len(self._sockets) == 1)
@@ -280,14 +278,14 @@ class SocketNode(Node):
             now = now_ms()
             remaining_ms = max(1.0, deadline_ms - now)
             payload = b"".join(command.payload(remaining_ms, now) for command in commands)
-            objection = introduction.objection(connection.exchange_all(payload, len(commands), remaining_ms))
-            self.introduced(objection, now_ms())
+            objection = handshake.objection(connection.exchange_all(payload, len(commands), remaining_ms))
+            self.handshake_ended(objection, now_ms())
             if objection is not None:
                 return objection
             took_ms = min(took_ms, now_ms() - now)
             if took_ms < self._way_ms + NODE_SILENT_AFTER_MS:
                 break
-        if introduction.password is None:  # To judge one takes a node longer than the way.
+        if handshake.password is None:  # To judge one takes a node longer than the way.
             self.farther(took_ms, len(self._sockets) == 1)
         return None
 

@@ -108,7 +108,7 @@ class Traffic:
             raise
 
     def admit(self) -> None:
-        """Let those in that wait, as far as there is room. The next sweep does so for those who then send nothing."""
+        """Admit queued calls while there is room. If one of them sends nothing, the next sweep fills its place."""
         if self.queue.calls:
             self.queue.let_in(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
 
@@ -133,7 +133,7 @@ class Traffic:
             self.loop.call_later(_SWEEP_INTERVAL_S, self._sweep, self._planned_ms)
 
     def count(self) -> None:
-        """Count anew what is in flight."""
+        """Recount the requests in flight."""
         self.in_flight = 0
         for connection in self.connections:
             connection.node.in_flight = 0
@@ -155,7 +155,7 @@ class Traffic:
         late = now - planned_ms > LONG_TURN_MS
         if late:
             self.queue.moved_ms = now
-        # Replies that came during a long turn of the loop may not have been read yet: nobody gives up before that.
+        # Replies that arrived during a long turn of the loop may still be unread, so no call times out yet.
         self._excused = late and not self._excused
         for connection in list(self.connections):
             connection.flush()
@@ -341,7 +341,7 @@ class Connection:
             raise
 
     def _interrupted(self) -> None:
-        """A signal handler has raised in the midst of this: close the connection, and count anew what is in flight."""
+        """A signal handler raised during this step: close the connection, and recount the requests in flight."""
         self.abort(FailureKind.LOST, "a signal handler interrupted the client")
         self.node.in_flight = 0
         self._traffic.count()
@@ -365,9 +365,9 @@ class Connection:
                     future.set_result(AttemptFailure(FailureKind.TIMED_OUT, message))
 
     def note_silence(self, now: float) -> None:
-        """Tell the node how long it has been silent, if the oldest request here has waited all that time.
+        """Record how long the node has been silent, if the oldest request here has waited all that time.
 
-        What a reply takes for the way is no silence.
+        The round trip does not count as silence.
         """
         if self.pending:
             silent_ms = now - max(self.pending[0][1], self.node.heard_ms) - self.node.distance_ms
@@ -394,7 +394,7 @@ class Connection:
             self.abort(FailureKind.LOST, "the node left the cluster")
 
     def abort(self, kind: FailureKind, message: str) -> None:
-        """Close at once; all requests in flight fail with `kind`."""
+        """Close immediately. All requests in flight fail with `kind`."""
         if self._transport is not None:
             self._transport.abort()
         self._fail(kind, message)

@@ -1,7 +1,7 @@
-"""TLS as the users of the Python clients ask for it, and what they read if there can be none.
+"""The TLS options of the Python clients, and their error messages.
 
-`quorates://host:port` and `ssl=True` both mean: encrypted, and with a certificate that a CA of this machine has issued
-for the address of each node. Another CA takes an `ssl.SSLContext`.
+`quorates://host:port` and `ssl=True` both require a certificate for each node's address from a CA that this machine
+trusts. For another CA, pass an `ssl.SSLContext`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""Housekeeping: learning the ring, and when to do what beside the calls. No IO: the shells send what is yielded here.
+"""Background work of a client: fetching the ring, and its schedule. No IO: `calls` sends the commands yielded here.
 
-The ring comes from whichever node answers first: known members before the seeds, those in doubt last, and so that in
-the long run every member is asked, for one that is cut off from the others knows of no newer ring. If all known members
-are gone, the seeds are asked again. A known member is asked for a newer ring only; a seed that is no member has to show
-its ring, so that a node of another cluster that now lives at a seed's address is found out. It is the
-gateway until a member answers (`routing`).
+The client asks known members first, then seeds, and nodes in doubt last. It rotates through the members, because an
+isolated one has no newer ring. A member is asked only for a newer ring. A seed that is not a member must send its whole
+ring, which exposes a node of another cluster at that address. Such a seed is the gateway until a member responds
+(`routing`).
 """
 
 from __future__ import annotations
@@ -58,12 +57,13 @@ class Timetable:
 def learn_ring(
     router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]
 ) -> Generator[tuple[NodeT, Command], Reply, None]:
-    """Yields (node, command) to send, wants the reply back, and installs the first ring that it gets.
+    """Yields (node, command) pairs, receives their replies, and installs the first ring that arrives.
 
-    Whatever happens, the nodes in `to_close` are of no more use afterwards, except to another call of this function,
-    which asks the same seeds over the same connections. If no node tells a ring, it raises
-    `CallerError` if all refuse the password, `Overloaded` if one says when to ask again, and else `Unavailable`, or
-    `CallerError` if one refuses the password or none is a Quorate node. The last two name each node with its reason.
+    Afterwards the nodes in `to_close` are useful only to another call of this function, which reuses their connections.
+
+    Without a ring it raises `CallerError` if all nodes refuse the password, and `Overloaded` if one names a time to
+    retry. Otherwise it raises `CallerError` if one refuses the password or none is a Quorate node, or else
+    `Unavailable`. These last two list each node with its reason.
     """
     reasons: list[str] = []
     may_pass = False

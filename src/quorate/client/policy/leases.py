@@ -1,16 +1,16 @@
-"""Locks: what both clients do to take, extend and release one (`synchronous_locks`, `asynchronous_locks`). No IO.
+"""How both clients acquire, extend and release a lock. No IO.
 
-A lock is a key in a bucket without conflicts, which exists while a client holds it and expires by itself. It is written
-only if it is absent, and replaced or deleted only if nothing was written since. Its value names the holder. So a client
-recognises a write of its own that was never answered, and people see who holds the lock.
+A lock is a key with a lifetime in a `conflicts=none` bucket. It is written only if it is absent, and replaced or
+deleted only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write, and
+operators can see the holder.
 
-The *fencing token* is the time of the write that took the lock (HLC). In a register, the time of a write is greater
-than that of all writes before it, deletes and expired values included, whatever any wall clock says. Nodes forget a
-deleted or expired key after `grace`, a day by default, when all their clocks are past it. So the tokens of a name only
-grow, and names that are no longer used leave nothing behind.
+The *fencing token* is the HLC time of the write that took the lock. In a register, each write has a later time than all
+writes before it, including deletes and expired values, regardless of wall clocks. Nodes forget a deleted or expired key
+after `grace`, a day by default, when all their clocks are past it. So the tokens of a name only grow, and unused names
+leave nothing behind.
 
-Rejected: a counter in the value. It would have to stay for ever, for each name that was ever locked. Waking up those
-who wait with a message: it may be lost, so they would have to ask again all the same.
+Rejected: a counter in the value, which would have to stay for ever for each name; waking up waiters with a message,
+which can be lost, so they would have to poll anyway.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pauses between tries of something that may yet succeed, until a deadline. No IO, no clock."""
+"""Pauses between attempts, until a deadline. No IO, no clock."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Pauses:
             return 0.0
         self._rounds += 1
         pause_ms = min(self._longest_ms, self._shortest_ms << min(self._rounds, 16))
-        # Those who failed together must not come back together. What a clock says below the millisecond is random.
+        # Jitter, so that calls that failed together do not retry together. Fractions of a millisecond are random.
         return max(retry_after_ms, min(left_ms, pause_ms * (0.5 + now_ms % 1 / 2)))
 
     def patience_ms(self, now_ms: float, choices: int) -> float:

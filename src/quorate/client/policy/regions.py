@@ -1,14 +1,12 @@
-"""Regions as a client sees them: which one it belongs to, and how far away the others are.
+"""A client's region, and its distances to the others. This matters only in clusters with several regions.
 
-A client belongs to the region that its program names, or else to the nearest. Its requests go to the replicas there. If
-none of them answers, they go to nodes of the other regions, the nearest first, until the own region answers probes
-again. So writes of one client seldom take turns between regions, where the later one could arrive first.
+A client uses the region that its program names, or else the nearest. If no replica there responds, it uses the other
+regions, nearest first, until its own answers probes again. So a client's writes rarely alternate between regions, where
+a later one could arrive first.
 
-To know the distances, a client connects to two nodes of each region. Which two differs between clients, so that those
-of a region that has failed do not all go to the same nodes of the next. The client stays where it is unless another
-region turns out to be much nearer, as when its own one was down at first.
-
-All of this is for clusters with several regions. Elsewhere the only region is everybody's.
+To measure distances, a client connects to two nodes of each region. Clients choose different nodes, which spreads the
+load when a region fails. A client changes its region only if another is much nearer, for example if its own was down at
+the start.
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ class Regions(Generic[NodeT]):
 
     def __init__(self, wanted: str | None = None) -> None:
         self.wanted = wanted
-        """The program says that the client belongs there."""
+        """True if the program chose the region."""
         self.own = wanted or ""
         self.nodes: Mapping[str, Sequence[NodeT]] = {"": ()}
         """By region."""

@@ -1,6 +1,6 @@
-"""Operations: what happens after an attempt failed. The only copy of the retry policy; it does no IO and has no clock.
+"""The retry policy of both clients: what happens after a failed attempt. No IO, no clock.
 
-A shell runs an operation like this, each in its own style:
+Both clients run an operation like this:
 
     operation = Operation(router, budget, command, bucket, timeout_ms, now)
     while True:
@@ -10,7 +10,7 @@ A shell runs an operation like this, each in its own style:
         if command.accepts(reply): operation.succeeded(node); return reply
         operation.failed(node, reply, limit_ms, now)  # raises the outcome of what no node would answer otherwise
 
-The asynchronous shell makes the first attempt without an `Operation`, and constructs one only when that failed.
+The asynchronous client makes the first attempt without an `Operation`, and constructs one only when that failed.
 
 The policy:
 - a call goes on until its deadline, in rounds: some nodes one after the other, then a pause, each longer than the one
@@ -54,8 +54,7 @@ _REASONS_SHOWN: Final = 12
 
 
 class RetryBudget:
-    """Tokens for retries: a burst of `RETRY_TOKENS_MAX`, in the long run a tenth of the calls, and a trickle for those
-    who all wait."""
+    """Tokens for retries: a burst of `RETRY_TOKENS_MAX`, a tenth of a token for each call, and a slow refill."""
 
     __slots__ = ("_calls_seen", "_earned_ms", "_tokens", "calls")
 
@@ -126,7 +125,7 @@ class Operation(Generic[NodeT]):
         self._failure: AttemptFailure | None = None
         """The last one."""
         self._rests = False
-        """An overloaded node has said when to ask again, and that pause has not begun."""
+        """An overloaded node has requested a pause, which has not started yet."""
         self._tried: list[NodeT] = []
         """In this round."""
         self._reasons: dict[tuple[str, FailureKind], str] = {}
@@ -206,7 +205,7 @@ class Operation(Generic[NodeT]):
         return self._ending()
 
     def _ending(self) -> QuorateError:
-        """The error that is true, whatever the last failure says of the last attempt alone."""
+        """The error for the whole operation, which may differ from that of its last attempt."""
         verb, failure = self._command.verb, self._failure
         reasons = list(self._reasons.values())
         trail = "; ".join(reasons[:_REASONS_SHOWN]) or "no node is known by an address that a client could use"

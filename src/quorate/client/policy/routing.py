@@ -9,8 +9,8 @@ Three separate judgements, because three different things go wrong:
 - a node that owes replies and says nothing is *silent*: latency is learned from replies, so that of a node that was
   stopped would stay good until the first attempt is given up, 125 ms and hundreds of requests later. The silence is
   part of the score for as long as it lasts, and gone with the first reply. All scores rise if all are silent, so a
-  cluster that is late as a whole, or a client that stood still itself, changes nothing. Only the asynchronous shell
-  tells it: threads of the synchronous one, with one request each, would all have asked before it is known;
+  cluster that is late as a whole, or a client that stood still itself, changes nothing. Only the asynchronous client
+  reports it: threads of the synchronous one, with one request each, would all have asked before it is known;
 - a node that refuses, drops or does not answer is *in doubt*: it gets no requests until a probe (PING, with backoff)
   is answered. If nobody is free of doubt, the doubted are asked all the same;
 - a node that answers slowly, or only with errors, keeps its figure until the figure fades: an unused node's latency
@@ -102,7 +102,7 @@ class Node:
         self.abroad = 0
         """0: it is in the client's own region, else how many regions are nearer than its own."""
         self.in_flight = 0
-        """Requests that the node has not answered, also those that nobody waits for any more."""
+        """Requests that the node has not answered, including those whose callers have given up."""
         self.in_doubt = False
         self.failures = 0
         """In a row."""
@@ -115,8 +115,8 @@ class Node:
         """The node has refused the client's password when it was last asked."""
         self.denied_at_ms = 0.0
 
-    def introduced(self, objection: AttemptFailure | None, now_ms: float) -> None:
-        """A new connection was introduced; `objection` says why it cannot be used."""
+    def handshake_ended(self, objection: AttemptFailure | None, now_ms: float) -> None:
+        """A new connection has finished its handshake. `objection` is the reason if it cannot be used."""
         self.denial = objection if objection is not None and objection.kind is FailureKind.DENIED else None
         self.denied_at_ms = now_ms
 
@@ -135,10 +135,7 @@ class Node:
         self.samples += 1
 
     def farther(self, took_ms: float, only: bool) -> None:
-        """A new connection, which may be the `only` one, shows how far away the node is.
-
-        If it is nearer than presumed, each reply says so.
-        """
+        """Record the distance measured by a new connection, which may be the `only` one. Faster replies lower it."""
         if (only or not self.measured) and took_ms > self.distance_ms:
             self.distance_ms = took_ms
 
@@ -287,13 +284,14 @@ class Router(Generic[NodeT]):
     def install(
         self, ring: Ring, source: NodeT | None = None, default_n: int = 0, defaults: Placement | None = None
     ) -> list[NodeT]:
-        """Take over `ring`, told by `source`; gives the nodes that are members no more, to be closed.
+        """Adopt `ring` from `source`; returns the nodes that are no longer members, for the caller to close.
 
-        `default_n`: replicas of keys whose bucket was not set; 0: nobody says, and it is what a cluster created with
-        so many members has. `defaults`: what else is to be known of these buckets. Members without a usable client
-        address are not talked to; the others serve their partitions. A member whose address has changed is another node
-        here: nothing that was observed of the old address holds for the new one. Raises `CallerError` for the ring of
-        another cluster; an older ring is ignored.
+        `default_n`: the n of buckets without properties; 0 if it is unknown, and derived from the number of members.
+        `defaults`: the placement of these buckets.
+
+        Members without a usable client address are skipped, and the others serve their partitions. A member with a new
+        address counts as a new node, without the old measurements. Raises `CallerError` for another cluster's ring, and
+        ignores an older ring.
         """
         if self.ring is not None:
             if ring.cluster_id != self.ring.cluster_id:
@@ -303,7 +301,7 @@ class Router(Generic[NodeT]):
         known = dict(self.nodes)
         if source is not None:
             known.setdefault(source.address, source)
-        # Only a seed has told of them, and by an address that none of them has.
+        # Only a seed has reported these members, and its address is not one of theirs.
         unproven = source is not None and source.address not in {
             *self.nodes,
             *(member.client_address for member in ring.members),
@@ -401,8 +399,8 @@ class Router(Generic[NodeT]):
             return min((node for node in everyone if node not in tried), key=_probe_time, default=None)
         others = [node for node in everyone if not node.in_doubt and node not in tried]
         if len(self.regions.nodes) > 1 and others:
-            home = replicas[0].abroad if replicas else -1
-            ranks = [(node.abroad == home, node.abroad, not node.measured) for node in others]
+            preferred = replicas[0].abroad if replicas else -1
+            ranks = [(node.abroad == preferred, node.abroad, not node.measured) for node in others]
             others = [node for node, rank in zip(others, ranks, strict=True) if rank == min(ranks)]
         return min(others, key=_score, default=None)
 
@@ -483,7 +481,7 @@ class Router(Generic[NodeT]):
             node.samples = 0
 
     def next_probe_ms(self) -> float | None:
-        """When the next probe is due; None: nobody is in doubt."""
+        """When the next probe is due; None if no node is in doubt."""
         return min((node.probe_at_ms for node in self.nodes.values() if node.in_doubt), default=None)
 
 

@@ -45,7 +45,7 @@ class Question(Generic[T]):
 
     @property
     def repeatable(self) -> bool:
-        """May a caller who does not know whether it was done repeat it?"""
+        """True if it is safe to repeat after an unknown outcome."""
         return self.command is not None and self.command.safety is Safety.REPEATABLE
 
     def read(self, reply: Any) -> T:

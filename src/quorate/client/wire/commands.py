@@ -1,7 +1,7 @@
-"""From the arguments of a call to a command: checked here, once, for both clients.
+"""Turns the arguments of a call into a command, for both clients.
 
-What is wrong with a call is said before anything is sent. Keys are text or bytes; a listing gives keys as text in
-which bytes that are not UTF-8 are escaped, so that what was listed can be passed back and names the same key.
+Wrong arguments raise before anything is sent. Keys are text or bytes. Listings return keys as text and escape bytes
+that are not UTF-8, so a listed key can be passed back unchanged.
 """
 
 from __future__ import annotations
@@ -72,10 +72,9 @@ def bucket_of(name: str | bytes) -> bytes:
 
 
 def name_of(bucket: bytes, key: object) -> bytes:
-    """The canonical RESP name of a key; raises `CallerError` if it is none.
+    """The canonical RESP name of a key. Raises `CallerError` if the key is invalid.
 
-    What callers hand in has the type `object` here: compiled code would raise a `TypeError` of its own for anything but
-    the types that it was promised, before it could be told what is wrong.
+    User input has the type `object`, because compiled code would otherwise raise its own `TypeError` first.
     """
     if isinstance(key, str):
         data = key.encode("utf-8", "surrogateescape")
@@ -168,7 +167,7 @@ def delete_command(
 
 
 def condition_of(context: object, if_absent: bool, if_present: bool, if_context: object) -> bytes | None:
-    """What `IF` says of a write, if anything. Raises `CallerError`."""
+    """The `IF` condition of a write, if it has one. Raises `CallerError`."""
     given = (context is not None) + bool(if_absent) + bool(if_present) + (if_context is not None)
     if given > 1:
         raise CallerError("give one of context, if_absent, if_present and if_context")
@@ -281,10 +280,10 @@ def object_of_reply(command: Command, reply: bytes) -> dict[str, Any]:
 
 
 def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
-    """(the ring as readers see it, the defaults' n or 0, what else the defaults say) in a reply to KV.RING.
+    """(the ring for readers, the default n or 0, the default placement) from a reply to KV.RING.
 
-    Raises `PeerError` unless the ring is one that can be walked. What it says about a change under way is left out:
-    who is going to be read from comes with a later version.
+    Raises `PeerError` if the ring is invalid. A change in progress is left out: a later version names the new replicas
+    for reads.
     """
     try:
         told = msgspec.json.decode(reply, type=RingReply)
@@ -316,10 +315,9 @@ def patient_ms(timeout_ms: float) -> float:
 
 
 def operation_id() -> int:
-    """The id of a new write. Two writes with one id are taken for one write that was retried, and one of them is lost.
+    """The id of a new write. Two writes with the same id count as one retried write, so one would be lost.
 
-    The time is mixed in for copies of this process that nothing tells apart otherwise, such as those in two virtual
-    machines that were started from one snapshot: there the random numbers are equal, and the nanoseconds are not.
+    It includes the time, because processes started from one snapshot of a virtual machine have equal random numbers.
     """
     return OPERATION_ID_MIN + (_random.getrandbits(63) ^ time_ns()) % _OPERATION_IDS
 

@@ -1,8 +1,8 @@
-"""RESP as a client speaks it: commands to bytes, error replies to what they mean for the one who asked.
+"""The client's side of RESP: it encodes commands, and classifies error replies.
 
-A command is encoded once; only its time limit is appended for each attempt. A reply is whatever hiredis makes of it:
-`bytes`, `list`, `int`, `None`, or a `hiredis.ReplyError`. What may follow from a failed attempt depends on one question
-only, whether the node may have done the work, so every failure is sorted into a `FailureKind` here and nowhere else.
+A command is encoded once, and each attempt appends only its time limit. A reply is what hiredis returns: `bytes`,
+`list`, `int`, `None`, or a `hiredis.ReplyError`. What may follow a failed attempt depends on whether the node may have
+done the work. Only this module decides that, by assigning a `FailureKind`.
 
 Rejected: `hiredis.pack_command`, which takes twice the time of one `%`-format for commands whose shape is known.
 """
@@ -46,9 +46,9 @@ class FailureKind(Enum):
     LOST = "connection lost"
     TIMED_OUT = "no answer"
     UNAVAILABLE = "unavailable"
-    """The node says: not done."""
+    """The node reports that it did nothing."""
     OVERLOADED = "overloaded"
-    """The node says: not done, come back later."""
+    """The node reports that it did nothing, and asks for a later retry."""
     UNKNOWN = "outcome unknown"
     REFUSED = "refused"
     """The caller's input is wrong, so every node would refuse it."""
@@ -63,7 +63,7 @@ class FailureKind(Enum):
 
 
 MAY_BE_DONE: Final = (FailureKind.LOST, FailureKind.TIMED_OUT, FailureKind.UNKNOWN, FailureKind.MALFORMED)
-"""After these failures of a write nobody knows whether it was done."""
+"""Failures after which the outcome of a write is unknown."""
 
 NODE_IN_DOUBT: Final = (
     FailureKind.NOT_SENT,
@@ -122,11 +122,11 @@ class Command:
         self.also = also
         """The class of another good reply, if there is one."""
         self.may_be_done = False
-        """A write of which an attempt was sent, and nobody knows what became of it."""
+        """True for a write with an attempt whose outcome is unknown."""
         self.repeated = False
         """Another command may have sent the same write before, or may send it later."""
         self.waited_ms = 0.0
-        """How long it has stood in its client's line: that does not count for its time limit."""
+        """How long it has waited in its client's queue: that does not count for its time limit."""
         self.dated = dated
         """The node must not begin it once the attempt was given up: another node may have done it by then, and a later
         write of the same client after it."""
@@ -197,7 +197,7 @@ def time_limit(attempt_ms: float) -> bytes:
 
 _RETRY_AFTER: Final = re.compile(r"retry-after-ms=(\d{1,9})\s*")
 FULL: Final = "ERR max number of clients reached"
-"""What a node says to a connection that it does not take; it reads nothing from there."""
+"""A node's reply to a connection that it refuses without reading from it."""
 _PREFIXES: Final = {
     "ERR": FailureKind.REFUSED,
     "WRONGTYPE": FailureKind.WRONG_TYPE,
@@ -213,9 +213,9 @@ _PREFIXES: Final = {
 
 
 def told_late(reply: Reply) -> bool:
-    """Did the node refuse a command as late, although the client still waits for it?
+    """True if the node refused a command as late while the client was still waiting for it.
 
-    Then their clocks have parted, as when one of the machines was suspended. A new connection compares them anew.
+    Their clocks have then drifted apart, for example after a suspend. A new connection compares them again.
     """
     return isinstance(reply, hiredis.ReplyError) and str(reply).startswith("LATE ")
 

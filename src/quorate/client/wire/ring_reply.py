@@ -1,4 +1,4 @@
-"""The ring as a node tells its clients. A file of its own, since an extension module carries no structs."""
+"""The reply to KV.RING. It has its own module because compiled modules cannot define structs."""
 
 from __future__ import annotations
 
@@ -19,6 +19,6 @@ class RingReply(StagedRing, frozen=True):
     """A reply to KV.RING."""
 
     default_n: int = 0
-    """Replicas of a key whose bucket was not set; 0: the node does not say."""
+    """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()
     """With several regions: of buckets that were not set."""

@@ -1,4 +1,4 @@
-"""The node's side of `quorate backup`: one part at a time, written beside the loop (see `core.backups.Backups`)."""
+"""The node's side of `quorate backup`: it writes one part at a time, off the event loop (`core.backups.Backups`)."""
 
 from __future__ import annotations
 

@@ -230,7 +230,7 @@ def _linked(earlier: Path, target: Path, size: int) -> bool:
 def prune(folder: Path, node: str, keep: int) -> list[str]:
     """Remove the backups before the latest `keep` that have a part of `node`; returns their ids. Raises `OSError`.
 
-    Parts of other nodes go as well: of a node that has left the cluster, nobody else would remove them.
+    Other nodes' parts are removed too. Otherwise those of a node that has left would stay for ever.
     """
     own = [backup_id for backup_id in backup_ids(folder) if (folder / backup_id / folder_of(node) / PART_NAME).exists()]
     old = [backup_id for backup_id in backup_ids(folder) if len(own) > keep and backup_id < own[-keep]]

@@ -1,9 +1,9 @@
-"""What `quorate doctor` finds on a host, before a node starts there or while it runs.
+"""The checks of `quorate doctor`, for a host before a node starts there or while it runs.
 
-It writes nothing but one temporary file, which measures the disk, and it joins nothing. What a start would refuse is
-found by the functions that refuse it there.
+They write only one temporary file, to measure the disk, and never join a cluster. They call the same functions that
+would refuse a start.
 
-Rejected: starting the node and stopping it again (other members would already count on it).
+Rejected: starting the node and stopping it again, because other members would already rely on it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class _Prospect(NamedTuple):
 
 
 def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
-    """Check after check. Raises `StartupError` if it is not said what to check."""
+    """Run the checks in order. Raises `StartupError` if there is nothing to check."""
     if not configuration.data:
         raise StartupError("name the node's data directory, which need not exist yet. Add --data DIR")
     configuration, workers = _first_worker(configuration)

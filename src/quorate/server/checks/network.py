@@ -32,11 +32,11 @@ OFFSET_MS_WANTED: Final = 1_000
 
 
 class Peer(NamedTuple):
-    """What the node at `address` says of itself."""
+    """The status that the node at `address` reports."""
 
     address: str
     fault: str
-    """Why it says nothing."""
+    """Why the node did not respond."""
     cluster_id: str = ""
     offset_ms: float = 0
     """By how much its clock is ahead of ours."""
@@ -63,7 +63,10 @@ def resolve(addresses: Collection[str]) -> dict[str, str]:
 def check_names(
     listen: Mapping[str, str], told: Mapping[str, str], others: Sequence[str], found: Mapping[str, str]
 ) -> Finding:
-    """`listen`, `told`: `client`, `http`, `peer` → host:port of the new node; `found`: what `resolve` gave for all."""
+    """`listen`, `told`: the new node's listening and advertised host:port for `client`, `http` and `peer`.
+
+    `found`: the result of `resolve` for all of them.
+    """
     every = [*listen.values(), *told.values(), *others]
     unknown = sorted({split_address(address)[0] for address in every if address not in found})
     if unknown:
@@ -83,7 +86,7 @@ def check_names(
 
 
 def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> list[Peer]:
-    """What the nodes at `others` say; those whose names are not in `found` are left out."""
+    """The reports of the nodes at `others`, except those whose names are not in `found`."""
 
     async def ask_all() -> list[Peer]:
         return await asyncio.gather(*(_ask(address, found[address], tls) for address in others if address in found))

@@ -1,15 +1,14 @@
-"""A cluster's file: its id, the secret its members share, and the ring that a node begins with.
+"""The cluster file: a cluster's id, its secret, and the ring that a node starts with.
 
-`quorate up` writes one when it creates a cluster, with the first version of its ring. Each node keeps a file of its own
-in its data directory, with the newest ring that it goes by (`ring_copy`), so that a directory can be started again
-alone, and every node can be started anew from a copy. A node takes its first ring from here; once its store has a ring,
-the newer one counts. The file holds secrets and is readable by its owner only.
+`quorate up` writes one when it creates a cluster. Each node keeps its own copy with its current ring (`ring_copy`), so
+a directory can be restarted alone, and any member can be rebuilt from a copy. If the store also has a ring, the newer
+one applies. The file holds secrets, and only its owner can read it.
 
-A file is `new` until a node has served by it. A node that begins empty by one that is not new has lost its data, and
-must not take the members of the file for the whole cluster.
+A file is `new` until a node has served with it. An empty node with a file that is not new has lost its data, and must
+not assume that the file lists all members.
 
-A ring that was decided is kept to the byte (`decided`): rings are told apart by their digests, and who encodes one anew
-may make another ring of it (`core.membership.ring_consensus`). That of a new cluster is the same whoever makes it.
+A decided ring is stored byte for byte (`decided`), because rings are identified by their digests and encoding one again
+could change it (`core.membership.ring_consensus`). All nodes encode a new cluster's first ring identically.
 """
 
 from __future__ import annotations
@@ -55,18 +54,18 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """What a node has to know about its cluster before it has talked to anyone."""
 
     secret: str
-    """Hexadecimal digits, or what the configuration said. What new nodes need to ask to join."""
+    """The secret that new nodes need to ask to join: hexadecimal digits, or the configured text."""
     password: str
     """What clients authenticate with; empty: they need not."""
     engine: EngineName
     ring: Ring
     """Version 1, or the newest that the node knew which wrote the file."""
     grace_s: int = GRACE_DEFAULT_MS // 1000
-    """The horizon for everything that could bring back what was deleted: the same for all nodes, for good."""
+    """The horizon for everything that could revive deleted data. It is permanent, and the same on all nodes."""
     decided: str = ""
     """`ring` as it was decided, a msgpack `RingValue` in hexadecimal digits; empty if it is that of a new cluster."""
     addresses: OwnAddresses | None = None
-    """In a node's own copy: where it was reached last, if that is not what `ring` says."""
+    """In a node's own copy: its last addresses, if they differ from those in `ring`."""
     copy_of: str = ""
     """The id of the cluster that this one was copied from (see `detaching`)."""
     new: bool = False

@@ -1,7 +1,7 @@
-"""The cluster's secrets in a running node: they come with the ring, not from the configuration.
+"""The cluster's secrets in a running node. They come from the ring, not from the configuration.
 
-`secret` in a node's configuration is for the time before it is a member: to start a cluster, or to ask to join one. So
-a configuration that has an old one does not bring that back, and does not stop the node. The log says what to change.
+A node uses the configured `secret` only to found or join a cluster. An outdated one is ignored afterwards, and the log
+explains what to change.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class SecretsInUse:
         self._known: list[ClusterSecret] = []
 
     def on_ring(self, ring: RingValue) -> None:
-        """The node goes by `ring` from now on."""
+        """Adopt the secrets of `ring`."""
         secrets = of_value(ring).secrets
         if secrets == self._known:
             return

@@ -1,12 +1,11 @@
-"""Copies of all nodes of a cluster become a cluster of their own, for staging or a rehearsal.
+"""Turns copies of all nodes into a separate cluster, for staging or a rehearsal.
 
-A copy has the identity and the secret of its original, so the original's cluster refuses it. Here the data directory of
-a copy gets another cluster's id and secret, and its store a ring of that cluster. Both are derived from the original's,
-so each copy can be converted where it lies, and all of them fit together if they are given the same name.
+A copy has the identity and secret of its original, so the original cluster refuses it. Detaching gives its directory a
+new cluster id and secret, and its store a ring of that cluster. Both are derived from the original's, so each copy can
+be converted in place, and copies that are given the same name form one cluster.
 
-Each step may be repeated: the identity is written last, and until then the directory belongs to the original's
-cluster. What the store suspects of itself stays suspected, as the engine is closed without a sync
-(`adapters.storage.shutdown_marker`).
+Every step can be repeated, because the identity is written last. The engine is closed without a sync, so a store that
+may have lost writes stays marked as such (`adapters.storage.shutdown_marker`).
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ _ID_DIGITS = 32
 
 
 def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
-    """Make the copied node in `path` a member of the cluster `name`; returns who it is now.
+    """Make the copied node in `path` a member of the cluster `name`; returns its new identity.
 
-    `peers`: member → its peer address (host:port) in the new cluster, where that is another one. Raises `StartupError`
-    if the directory holds no node or is in use, `CallerError` if `peers` names a stranger.
+    `peers`: member → its peer address (host:port), where that differs in the new cluster. Raises `StartupError` if the
+    directory holds no node or is in use, and `CallerError` if `peers` names an unknown member.
     """
     if not (path / "identity.json").exists():
         raise StartupError(f"{path} holds no node: name the data directory of a copied node")
@@ -88,7 +87,7 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
             state = LedgerState(of_another_cluster(ring, cluster_id, peers), Memory.LOST)
             document = sealed(msgspec.msgpack.encode(state))
             engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])
-        engine.purge(Space.META)  # Who has the copy is not to have the original's secrets.
+        engine.purge(Space.META)  # The copy must not contain the original's secrets.
     except PeerError as error:
         raise CallerError(f"the ring in {path} cannot be used: {error}") from error
     finally:
@@ -96,5 +95,5 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
 
 
 def _derived(*parts: str) -> str:
-    """64 hexadecimal digits that follow from `parts`, and tell nothing of them."""
+    """64 hexadecimal digits derived from `parts`, which they do not reveal."""
     return hashlib.sha256("\n".join(("quorate detach", *parts)).encode()).hexdigest()

@@ -49,7 +49,7 @@ class Founders:
         self._told_first_s = -inf
 
     def on_asked(self, candidacy: Candidacy, now_s: float) -> None:
-        """Another candidate asks, and is told that this node is one."""
+        """Record that this node has answered another candidate as a candidate."""
         if candidacy.peer_address == self._own.peers[0]:
             self._told_first_s = now_s
 

@@ -1,19 +1,19 @@
-"""Which node of which cluster is this process? Settled before anything is opened, from the data directory outwards.
+"""Determines which node of which cluster this process is, before anything is opened.
 
-    the directory is retired        nothing is started
-    the directory has an identity   it is that node; whatever the command line says must agree
-    it has become a member just now it is who the cluster made it (see `joining`)
-    it is new, a cluster file given the node takes the membership that the file has under its name
-    it did not exist                a new cluster, of which it is the only member
-    it is empty, --new-cluster      the same
-    it is empty, nothing given      nothing is started: it may be where a volume belongs that is not mounted
+    the directory is retired            the start is refused
+    the directory has an identity       it is that node, and the command line must agree
+    the node has just joined            it has the identity that the cluster gave it (see `joining`)
+    a new directory, a cluster file     it is the file's member of that name
+    the directory did not exist         it founds a cluster of one node
+    an empty directory, --new-cluster   the same
+    an empty directory, no option       the start is refused, because a volume may not be mounted
 
-Where a node is reached is not who it is. It may be started at other addresses than the ring has; then it
-tells the cluster (`Standing.own`), and its own copy of the cluster file remembers them for the next start.
+Addresses are not part of the identity. A node that starts at other addresses than the ring has announces them
+(`Standing.own`), and stores them in its cluster file for the next start.
 
-Rejected: letting the command line win over the directory. A node pointed at another's data would serve it under the
-wrong name and merge two clusters in silence. Accepting `--new-cluster` at later starts as well:
-left in a service file, it would make an empty cluster as soon as a volume is missing.
+Rejected: letting the command line override the directory. A node started on another's data would silently merge two
+clusters. Also rejected: accepting `--new-cluster` at later starts. Left in a service file, it would create an empty
+cluster as soon as a volume is missing.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Standing(msgspec.Struct, frozen=True):
     cluster: ClusterFile
     """The ring that it began with and the cluster's secrets, with the configuration's password on top."""
     own: Member
-    """This node, reached where its configuration says. Its labels are the ring's."""
+    """This node, with its configured addresses and the ring's labels."""
     listen: dict[str, str]
     """`client`, `http`, `peer` → host:port to listen on."""
     warnings: list[str]
@@ -74,8 +74,10 @@ class Standing(msgspec.Struct, frozen=True):
     """The cluster file as it is to be kept in the data directory."""
     is_new: bool
     newborn: bool
-    """Nobody can have counted on this node before this very start: it made its cluster, or was joined to it, just now.
-    A new directory alone does not say so, since a member's disk may have been replaced."""
+    """True if the node founded or joined its cluster in this start, so that no other node has relied on it yet.
+
+    A new directory does not prove this: a member's disk may have been replaced.
+    """
 
     @property
     def new_cluster(self) -> bool:
@@ -84,9 +86,9 @@ class Standing(msgspec.Struct, frozen=True):
 
 
 def identify(configuration: NodeConfiguration, directory: DataDirectory, joined: Became | None = None) -> Standing:
-    """Who this node is, or would become if the directory is new. Writes nothing; raises `StartupError`.
+    """This node's identity, or the one that a new directory would get. Writes nothing; raises `StartupError`.
 
-    `joined` is what the node has become just now by being joined to a cluster.
+    `joined`: the membership that the node has just received, if any.
     """
     refuse_retired(directory.path)
     given = given_cluster(configuration)
@@ -155,7 +157,7 @@ def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
 
 
 def holds_nothing(path: Path) -> StartupError:
-    """Why nothing is started in an empty data directory, unless it is said what it is to become."""
+    """The message that refuses an empty data directory without an option that explains it."""
     return StartupError(
         f"{path} holds no node. If it should, check that its volume is mounted. Otherwise add --new-cluster to start a "
         "new cluster, or --join HOST:PORT to join a running one. A member that has lost its disk joins as well, under "
@@ -164,7 +166,7 @@ def holds_nothing(path: Path) -> StartupError:
 
 
 def refuse_used(directory: DataDirectory, used: bool) -> None:
-    """Raise `StartupError` if `--new-cluster` is said of a directory that is `used`, or whose cluster has served."""
+    """Raise `StartupError` for `--new-cluster` on a directory that is `used`, or whose cluster has served."""
     kept = read_cluster_file(directory.cluster_path)
     if used if kept is None else not kept.new:
         raise StartupError(
@@ -265,9 +267,9 @@ def _found(
 
 
 def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Of a node that no ring knows yet: where it listens, and what others are told. Raises `StartupError`.
+    """The listening and advertised addresses of a node that is in no ring yet. Raises `StartupError`.
 
-    `password`: what its clients will need; its cluster has a secret in any case.
+    `password`: the one for its clients. Its cluster always has a secret.
     """
     listen = {what: getattr(configuration, f"{what}_listen") or text for what, text in LISTEN_DEFAULT.items()}
     if not configuration.http_listen:
@@ -280,7 +282,7 @@ def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[d
 
 
 def http_default(client_listen: str) -> str:
-    """Where a node listens for HTTP if nobody has said: on loopback, as far above its client port as by default."""
+    """The default HTTP address: on loopback, at the default distance above the client port."""
     port = parse_address(client_listen, "client_listen")[1] + HTTP_OFFSET
     return join_address(LOOPBACK, port) if port <= PORT_MAX else LISTEN_DEFAULT["http"]
 
@@ -315,9 +317,9 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
 
 
 def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
-    """`member` where it is reached: as the configuration says, else where it was last, else where the ring has it.
+    """`member` with its addresses: the configured ones, else its last ones, else the ring's.
 
-    HTTP follows the client port, unless it was given an address of its own.
+    HTTP follows the client port, unless it has its own address.
     """
     last = remembered or OwnAddresses(member.client_address, member.http_address, member.peer_address)
     if configuration.client_listen and last.http == http_default(last.client):

@@ -1,19 +1,18 @@
-"""`quorate start` with `--join` or `--peers` and an empty directory: a node that is no member yet becomes one.
+"""Runs a node with an empty directory and `--join` or `--peers` until it is a member.
 
-It makes its id, writes it down, and presents itself (`Candidacy`) once a second: first to those it was told of, then to
-all members of the ring that it is answered. No member has to remember it for long, and each can say who waits. One of
-three things makes it a member:
+The node creates and stores its id. Once a second it sends a `Candidacy`: first to the configured addresses, then to all
+members of the ring in the reply. So every member can list the waiting nodes without storing them. The node becomes a
+member in one of three ways:
 
-- an operator has it joined: the newest ring that it was told has its id, and it takes its number from there;
-- it has the name of a member whose disk was lost: the members give it that identity back (`node.ring.candidates`);
-- all nodes of `--peers` are as new as it is: they found a cluster (`founders`).
+- An operator joins it. It then finds its id and number in the newest ring.
+- It has the name of a member that lost its disk, and receives that identity (`node.ring.candidates`).
+- All nodes in `--peers` are new, and found a cluster (`founders`).
 
-Until then nothing but DIR/candidate.json is written, so waiting costs nobody anything and may be given up at any time.
-With that file the node keeps its id over restarts: an operator who has looked at who waits, and then confirms, means
-the same node.
+Until then it writes only DIR/candidate.json, so it can stop waiting at any time. That file preserves the id over
+restarts, so an operator confirms the same node that was listed.
 
-Rejected: joining at once, without an operator (a plan moves data, and several nodes are better joined by one plan); the
-members connecting to the candidate (it may not be reachable yet, and who waits has to ask anyway).
+Rejected: joining without an operator (a plan moves data, and one plan for several nodes moves less); members connecting
+to the candidate (it may not be reachable yet).
 """
 
 from __future__ import annotations
@@ -82,7 +81,7 @@ class Application(NamedTuple):
 
 
 def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
-    """What the node in this new directory has become; None if it was told to stop. Raises `StartupError`."""
+    """The membership of the node in this new directory; None if it was stopped first. Raises `StartupError`."""
     application = prepare(configuration, directory)
     candidacy = application.candidacy
     log_format = configuration.log_format
@@ -105,12 +104,12 @@ def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory
 def check_membership(
     addresses: list[str], identity: Identity, cluster: ClusterFile, tls: PeerTls, secret: str = ""
 ) -> None:
-    """A member was started with `--join` or `--peers`: raise `StartupError` if it cannot look for its cluster there.
+    """For a member started with `--join` or `--peers`: raise `StartupError` if those addresses are wrong.
 
-    All nodes that answer belong to another cluster; or to this one, although the cluster file knows no other member.
-    One of them has to prove that, by the cluster's secret or the configured `secret`: else anybody on the way to them
-    could keep the member from starting. If no node answers, it starts as well: others may be down, and service files
-    keep old addresses.
+    They are wrong if all nodes that respond belong to another cluster, or to this one although the cluster file lists
+    no other member. One of them must prove that with the cluster's secret or the configured `secret`; otherwise an
+    attacker on the network could prevent the start. If no node responds, the member starts: others may be down, and
+    service files keep old addresses.
     """
     alone = len(cluster.ring.members) == 1
     secrets = tuple(dict.fromkeys(decode_secret(one) for one in (cluster.secret, secret) if one))
@@ -161,7 +160,7 @@ async def _clusters_at(
 
 
 def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Application:
-    """Settle who wants to be joined, and see that it could serve. Writes nothing; raises `StartupError`."""
+    """Determine the candidate's identity, and check that it could serve. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
     known = directory.candidate()
     name = configuration.name or (known.name if known is not None else socket.gethostname())
@@ -213,8 +212,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
 
 
 class Waiting:
-    """One node's wait. `emit(event, **fields)` is told once it waits: then all members have been asked, so that each
-    that can be reached knows who waits."""
+    """One node waiting to join. It calls `emit(event, **fields)` after it has contacted all reachable members."""
 
     def __init__(self, application: Application, emit: Callable[..., Any]) -> None:
         self._application = application
@@ -290,7 +288,7 @@ class Waiting:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def _next_addresses(self) -> list[str]:
-        """Whom to ask in this round: those we were told of and all members, or of very many the next ones."""
+        """The addresses for this round: the configured ones and all members, or in a large cluster the next few."""
         known = [*self._application.addresses, *(member.peer_address for member in self._members)]
         own = self._application.candidacy.peer_address  # That of its former self as well, if its disk was lost.
         known = [address for address in dict.fromkeys(known) if address != own]
@@ -405,7 +403,7 @@ class Waiting:
         self._end()
 
     def _report_founders(self) -> None:
-        """Log whom this node waits for, or who refuses its secret, whenever that has changed."""
+        """Log changes in the nodes that this one is waiting for, or that refuse its secret."""
         if self._answered or self._over:
             return
         if self._other_secret:

@@ -1,11 +1,10 @@
-"""A node's own cluster file, kept up to date with the newest ring that the node goes by.
+"""Keeps a node's own cluster file up to date with its current ring.
 
-The store has the ring as well. This copy is for the day when the store is lost: then it names the members that hold the
-data. Any member's file can start any other member on a new disk.
+The store also has the ring. This copy names the members if the store is lost, and can start any member on a new disk.
 
-Invariants: a write is atomic, off the event loop, and one at a time; of rings that come meanwhile only the newest is
-written. The file is written before the first client is served, so that no file is `new` whose node has acknowledged
-anything. Nothing is written into a directory that is not the node's any more (an unmounted volume leaves one).
+Invariants: writes are atomic, off the event loop, and one at a time; of the rings that arrive during a write, only the
+newest is written. The file is written before the first client is served, so a node whose file is `new` has acknowledged
+nothing. Nothing is written into a directory that is no longer the node's, as after an unmount.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class RingCopy:
         self._writing: asyncio.Task[None] | None = None
 
     def on_ring(self, ring: RingValue) -> None:
-        """The node goes by `ring`: have it written down."""
+        """Schedule a write of `ring`, which the node has adopted."""
         if all(member.number != self._number for member in of_value(ring).ring.members):
             return  # The node has left: its directory is still to start it, until all that it held is handed over.
         self._wanted = self._kept.renewed(ring)

@@ -55,7 +55,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """Who waits in a data directory to be joined. It keeps its id over restarts, so that operators see one node."""
+    """The identity of a node that is waiting to join. It survives restarts, so operators see one node."""
 
     node_id: str
     name: str
@@ -162,7 +162,7 @@ class DataDirectory:
         return self.path / "candidate.json"
 
     def identity(self) -> Identity | None:
-        """Whose directory this is; None if it is new. Raises `StartupError` if that cannot be told for sure."""
+        """The directory's identity; None if it is new. Raises `StartupError` if that is uncertain."""
         remedy = "restore this file from a copy, or move the directory away and let a new node take its place"
         identity = read_as(self.identity_path, Identity, "the node's identity", remedy)
         if identity is None and self.store_path.exists() and any(self.store_path.iterdir()):
@@ -191,11 +191,11 @@ class DataDirectory:
             self.reassign(msgspec.structs.replace(identity, feature_level=level))
 
     def candidate(self) -> Candidate | None:
-        """Who waits here to be joined; raises `StartupError` if that cannot be told for sure."""
+        """The candidate that is waiting here. Raises `StartupError` if that is uncertain."""
         return read_as(self.candidate_path, Candidate, "the waiting node's id", "give an empty --data directory")
 
     def stand(self, candidate: Candidate) -> None:
-        """Remember who waits here; raises `StartupError` if it cannot be written."""
+        """Store the waiting candidate. Raises `StartupError` if the write fails."""
         assert self.identity() is None, "a member is no candidate"
         self._write(self.candidate_path, candidate)
 
@@ -217,10 +217,7 @@ class DataDirectory:
 
 
 def read_retirement(path: Path) -> Retirement | None:
-    """Why the node in the data directory `path` is no more; None if it is one still.
-
-    Raises `StartupError` if that cannot be told for sure.
-    """
+    """Why the node in `path` was retired; None if it was not. Raises `StartupError` if that is uncertain."""
     remedy = "the node has most likely left its cluster: give an empty --data directory"
     return read_as(path / RETIRED_NAME, Retirement, "the note that the node has left", remedy)
 

@@ -1,11 +1,11 @@
-"""Small JSON documents on disk that must never be half there: a node's identity, a cluster's founding file, a journal.
+"""Small JSON files that are written atomically: a node's identity, a cluster file, a journal.
 
 Invariants:
-- A reader finds the old document or the new one, whole, whatever happens in between.
-- A document carries a checksum of itself, so damage is told apart from content.
+- After any crash, a reader finds the complete old document or the complete new one.
+- Each document has a checksum, so damage and accidental edits are detected.
 
-Rejected: keeping these facts in the storage engine. They say whose store it is and must be readable when the engine
-does not open. Rejected: a bare JSON file; an editor's slip or a flipped bit would be believed.
+Rejected: keeping these facts in the storage engine. They identify the store, and must be readable when the engine does
+not open.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None
 
 
 def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
-    """The document at `path`, None if there is no such file; raises `StartupError` if it is damaged or unreadable.
+    """The document at `path`, or None if there is none. Raises `StartupError` if it is damaged or unreadable.
 
-    `what` names the document in the message ("the node's identity"), `remedy` says what to do about it.
+    For the message, `what` names the document ("the node's identity"), and `remedy` is the next step.
     """
     try:
         with path.open("rb") as file:

@@ -29,7 +29,7 @@ class HostFile(msgspec.Struct, frozen=True):
 
 
 def read_host_file(path: Path) -> HostFile | None:
-    """Of the data directory `path`; None if it is not a host's. Raises `StartupError` if that cannot be told."""
+    """The workers of the data directory `path`; None if it has none. Raises `StartupError` if that is uncertain."""
     remedy = "each worker can be started by itself: quorate start --data DIR/NAME"
     return read_as(path / WORKERS_FILE, HostFile, "the number of workers", remedy)
 

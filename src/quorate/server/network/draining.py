@@ -1,7 +1,7 @@
-"""The end of a node's connections with clients: those that wait for replies get them first.
+"""Closes client connections after their pending replies are sent.
 
-A connection without TLS is gone as soon as everything was sent. One with TLS stays until the client has confirmed the
-end, and idle clients do not, so the node looks whether everything was sent.
+A plain connection closes when its output is sent. A TLS connection stays until the client confirms the close, which
+idle clients never do, so the node polls for unsent output.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from quorate.api.tls import has_all
 DRAIN_MS: Final = 2_000
 _LOOK_AGAIN_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
-"""The event loop does not say when it has sent the last 64 KiB of a connection with TLS."""
+"""The event loop does not report when it has sent the last 64 KiB of a TLS connection."""
 
 log = logging.getLogger("quorate.server")
 

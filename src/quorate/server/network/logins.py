@@ -1,4 +1,4 @@
-"""The logins of a node's clients: the thread that hashes passwords, and the users that the ring has."""
+"""Connects client logins to the node: the thread that hashes passwords, and the users in the ring."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _call(done: Callable[[Any], None], result: Any) -> Callable[[], None]:
 
 
 def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str) -> Logins:
-    """Judges clients by the users that `node` goes by, and by the `password` of the user `default`; empty: none."""
+    """Checks logins against the users in `node`'s ring, and the `password` of the user `default` (empty: none)."""
     audit = Audit(scheduler, node.count)
     logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run)
     node.watch_ring(lambda _: logins.renew(node.view.metadata.users))

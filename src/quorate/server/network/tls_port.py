@@ -1,15 +1,13 @@
-"""A port for clients that speaks TLS, and plain text only while clients are being switched over.
+"""A client port that accepts TLS, and also plain text while clients are being migrated.
 
-The first byte that a client sends tells the two apart: a TLS connection begins with 0x16, and no command or request
-does. It is only looked at, so that whoever serves the connection reads all bytes. A client that uses the wrong one gets
-an answer that it can read, and not silence.
+A TLS connection starts with the byte 0x16, and no command or request does. The port only peeks at that byte, so the
+protocol handler still reads it. A client that uses the wrong mode gets a readable error.
 
-Each connection has `CLIENT_HANDSHAKE_TIMEOUT_MS` until it is encrypted. If too many have not come that far, the oldest
-is closed: a client that means it takes milliseconds.
+A connection has `CLIENT_HANDSHAKE_TIMEOUT_MS` to finish its handshake. If too many are pending, the oldest is closed:
+real clients need only milliseconds.
 
-Rejected: `create_server(ssl=…)`. It keeps one context for all of its life, so the CA for clients could not change, and
-it leaves clients without TLS in the dark. Ports without TLS are served by `create_server`, as nothing is to be found
-out there.
+Rejected: `create_server(ssl=…)`. It cannot change its context, and thus the CA for clients, and it gives plain clients
+no error. Ports without TLS do use `create_server`.
 
 Also rejected: a second port for TLS (cluster clients learn one address for each node from the ring); a command that
 starts TLS (no Redis client has one, and an attacker can strip it); plain text from loopback (proxies make remote

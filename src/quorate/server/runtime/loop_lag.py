@@ -1,4 +1,4 @@
-"""How late the event loop is: what every request of this process waits for before anything else."""
+"""Measures the lag of the event loop, which delays every request of this process."""
 
 from __future__ import annotations
 

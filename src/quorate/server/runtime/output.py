@@ -1,11 +1,11 @@
-"""Log lines and events of a node process, written so that whoever reads them can never stop the node.
+"""Writes a node's log lines and events without ever blocking the node.
 
-A terminal that is paused, or a parent that does not read, fills the pipe; a node that then waits in `write` would hang
-with all its requests. So a pipe is written without blocking, and what does not fit is dropped and counted.
+A paused terminal, or a parent that does not read, fills the pipe, and a blocking `write` would stall all requests. So
+output that does not fit is dropped and counted.
 
-Events are JSON, one a line, on stdout: {"event": "ready", …}. They are for programs: `quorate up` and tests wait for
-them instead of sleeping. Log lines go to stderr: time, level, node, message; with `--log-format json` as JSON objects,
-one a line, with the id of the request that a line is about, if it is about one.
+Events go to stdout as JSON lines: {"event": "ready", …}. `quorate up` and tests wait for them. Log lines go to stderr
+with time, level, node and message. With `--log-format json` they are JSON lines, which include the request id if there
+is one.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class LineWriter:
                 self._rest = self._rest[os.write(self._descriptor, self._rest) :]
             except BlockingIOError:
                 return False
-            except OSError:  # The reader is gone. Nothing can be said any more, and that is no reason to stop.
+            except OSError:  # The reader is gone. The node continues without output.
                 self._rest = b""
         return True
 
@@ -118,7 +118,7 @@ class LogHandler(logging.Handler):
 
 
 def log_name(name: str, attached: bool, log_format: str) -> str:
-    """The name for `set_up_logging`: whoever starts attached nodes tells their lines of text apart."""
+    """The name for `set_up_logging`. The parent of attached nodes labels their text lines itself."""
     return "" if attached and log_format == "text" else name
 
 

@@ -1,6 +1,6 @@
-"""How a node's process is told to stop: SIGTERM, SIGINT, or the end of its stdin if it is attached to its parent.
+"""What stops a node's process: SIGTERM, SIGINT, or the end of stdin if it is attached to its parent.
 
-SIGHUP has two meanings: the terminal was closed, which stops the node, or the configuration is to be read again.
+SIGHUP stops the node if its terminal was closed. Otherwise it reloads the configuration.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 STDIN = 0
 LINE_BYTES_MAX = 64 * 1024
-"""Of what the parent says on stdin. It has little to say."""
+"""Limit for input from the parent on stdin, which is only short commands."""
 
 log = logging.getLogger("quorate.server")
 
@@ -26,9 +26,10 @@ def watch_stop(
     on_line: Callable[[bytes], None] = lambda line: None,
     on_reload: Callable[[], None] = lambda: None,
 ) -> None:
-    """Set `stopping` when the process is told to stop. A second signal ends it at once, which is safe too: it is a
-    crash, and the store is made for that. `on_line` hears lines that the parent writes, if it is `attached`.
-    `on_reload` is called when the configuration is to be read again."""
+    """Set `stopping` when the process is asked to stop. A second signal ends it immediately, like a crash.
+
+    `on_line` receives the parent's lines if the node is `attached`. `on_reload` is called to reload the configuration.
+    """
     rest = bytearray()
     terminal_closed = watch_terminal()
 
@@ -66,13 +67,13 @@ def watch_stop(
 
 
 def watch_terminal() -> Callable[[], bool]:
-    """A function that says whether the terminal that this process has now was closed since."""
+    """Returns a function that checks whether this process's current terminal has been closed."""
     had_terminal = os.isatty(STDIN)
     return lambda: had_terminal and not os.isatty(STDIN)
 
 
 async def unless_stopped(event: asyncio.Event, stopping: asyncio.Event, timeout_s: float | None = None) -> bool:
-    """Wait for `event`, at most so long; False if it has not come, or the process is told to stop before."""
+    """Wait for `event`. False after the time limit, or if the process is asked to stop first."""
     waits = [asyncio.ensure_future(one.wait()) for one in (event, stopping)]
     await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     for wait in waits:

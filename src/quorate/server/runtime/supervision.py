@@ -1,9 +1,7 @@
-"""A node and whoever started it, `quorate up`: how the node passes on what its clients ask to be done to local nodes.
+"""Passes clients' requests about local nodes to the supervisor, `quorate up`.
 
-The two pipes that there are anyway carry it, and no further port: the node asks by an event on its stdout, and is
-answered by a line on its stdin. The same way it is told to cut itself off from its peers, or to be back.
-
-A question has a bound on how long it waits, and there are only so many of them.
+It uses the existing pipes: the node sends an event on stdout, and reads the reply on stdin. Orders to cut or restore
+its peer connections arrive the same way. The number of pending requests and their waiting time are bounded.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ log = logging.getLogger("quorate.server")
 
 
 class SupervisorLine(msgspec.Struct, frozen=True):
-    """What a supervisor says to a node: the answer to question `id`, or what to `do`."""
+    """A message from the supervisor: the reply to request `id`, or an order in `do`."""
 
     id: int = 0
     answer: LocalNodes | None = None

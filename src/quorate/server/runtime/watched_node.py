@@ -8,7 +8,7 @@ from quorate.node.node import Node
 
 
 class WatchedNode(Node):
-    """A node that also tells its process whenever a peer comes or goes, and when its peers refuse it for good."""
+    """A node that notifies its process when a peer connects or disconnects, or refuses it permanently."""
 
     on_peers_changed: Callable[[], None] = staticmethod(lambda: None)
     on_refused: Callable[[str], None] = staticmethod(lambda reason: None)

@@ -1,4 +1,4 @@
-"""What a node may do with an address: who can reach it, and whether others can be told of it."""
+"""Classifies addresses: whether other machines can reach one, and whether it can be advertised."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_wildcard(host: str) -> bool:
-    """All interfaces (0.0.0.0 or ::): good to listen on, useless to tell others."""
+    """All interfaces (0.0.0.0 or ::). A node can listen there, but cannot advertise it."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

@@ -1,13 +1,11 @@
-"""Which addresses a node has that is started with `--peers` or `--join`, as far as they are not configured.
+"""Derives the addresses that are not configured, for a node started with `--peers` or `--join`.
 
-All hosts are started with the same list, so each node has to find itself in it. It is the entry that is named by
-`peer_advertise`, or whose host is an address of this machine, or a name of it. An address is this machine's if the
-kernel would reach it from that very address. The entry settles what was not configured:
+All hosts get the same `--peers` list, so each node must find its own entry: the one that `peer_advertise` names, or the
+one whose host is an address or name of this machine. An address is local if the kernel would reach it from that same
+address.
 
-    others reach this node   by the entry, and on its host for clients
-    it listens               there if that is an address; on all interfaces if it is a name, which may lead anywhere
-
-A new node with `--join` takes the address from which this machine reaches the first member that it is told of.
+The node advertises its entry, and the entry's host to clients. It listens there if the host is an address, and on all
+interfaces if it is a name. A new node with `--join` uses the address from which it reaches the first listed member.
 
 Rejected: listing the machine's interfaces (the standard library cannot); binding a socket to the address (hosts with
 `net.ipv4.ip_nonlocal_bind` can bind any).
@@ -67,7 +65,7 @@ def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
 
 
 def _reached_at(host: str, configuration: NodeConfiguration, listen: dict[str, str]) -> NodeConfiguration:
-    """`configuration` with these addresses. Others are told `host` where the node listens on all interfaces."""
+    """`configuration` with these addresses. A node that listens on all interfaces advertises `host`."""
     settings = {f"{what}_listen": text for what, text in listen.items()}
     for what, text in listen.items():
         if text and not getattr(configuration, f"{what}_advertise"):

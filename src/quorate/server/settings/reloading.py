@@ -1,10 +1,10 @@
-"""A changed configuration file, in a running node: SIGHUP has it read again.
+"""Reloads the configuration file of a running node on SIGHUP.
 
-Limits, names and the log change at once. Everything else is settled at the start, or in the ring, and is reported. A
-file that is not valid changes nothing. So after an edit, the log says what holds now, and what is left to do.
+Limits, names and logging change immediately. Other settings are fixed at the start or stored in the ring; the log
+reports such changes and the next step. An invalid file changes nothing.
 
-A member's host, zone and weight are in the ring, and another one moves data. So a node does not change them by itself:
-an operator who edits the files of many nodes gets to see each plan. The log names the command, at each start too.
+Changing a member's host, zone or weight moves data, so the node leaves that to the operator, who can review each plan.
+The log names the command, also at every start.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ log = logging.getLogger("quorate.server")
 
 
 class Reloading:
-    """The configuration that a running node goes by.
+    """The current configuration of a running node.
 
-    `load` reads the file again, with the command line on top, and raises `StartupError`; None: there is no file.
+    `load` reads the file again, applies the command line, and raises `StartupError`; None if there is no file.
     """
 
     def __init__(
@@ -45,9 +45,9 @@ class Reloading:
     ) -> None:
         self._load = load
         self._running = configuration
-        """What this process goes by."""
+        """The settings in effect."""
         self._wanted = configuration
-        """What the file says."""
+        """The settings in the file."""
         self.apply: list[Callable[[NodeConfiguration], None]] = []
         """Called with what holds from now on."""
         self.read_files: list[Callable[[], None]] = []
@@ -108,8 +108,7 @@ class Reloading:
             apply(self._running)
 
     def check_labels(self) -> None:
-        """Say what to do if the cluster has another host, zone, weight or region for this node than its
-        configuration."""
+        """Log the command to run if this node's host, zone, weight or region differs from its configuration."""
         member, region = self.member(), self._wanted.region
         if member is None:
             return
@@ -125,8 +124,10 @@ def _as_text(value: object) -> str:
 
 
 def label_changes(configuration: NodeConfiguration, member: Member) -> list[tuple[str, str]]:
-    """(what the configuration says and the ring does not, the command that changes the ring). What the configuration
-    leaves out is as the ring has it."""
+    """(the configured values that differ from the ring, the command that changes the ring).
+
+    Values that are not configured never differ.
+    """
     found = []
     places = {label: getattr(configuration, label) for label in ("host", "zone")}
     changed = {label: text for label, text in places.items() if text not in ("", getattr(member, label))}
