@@ -36,7 +36,6 @@ CONSTANTS: Final = (
     "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
     "quorate/adapters/storage/rocksdb_options.py",
-    "quorate/api/resp/commands/transactions.py",
     "quorate/api/resp/scripting/scripts.py",
     "quorate/api/resp/subscriptions.py",
     "quorate/core/changes.py",
@@ -48,6 +47,7 @@ CONSTANTS: Final = (
     "quorate/core/users.py",
     "quorate/core/wire/compression.py",
     "quorate/core/wire/handshake.py",
+    "quorate/data/types/cells.py",
 )
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 

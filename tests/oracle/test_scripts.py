@@ -12,7 +12,6 @@ import pytest
 from redis.lock import Lock
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.isolation import may_be_isolated
 from tests.oracle.comparisons import Comparison, about_as_long_ms, equal
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES
@@ -93,7 +92,7 @@ def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
 
 def _fits(line: Line) -> bool:
     name = line.text.split()[0]
-    return may_be_isolated(ALL_COMMANDS[name.encode()]) and COMPARED.get(name.encode(), equal) is equal
+    return ALL_COMMANDS[name.encode()].run is not None and COMPARED.get(name.encode(), equal) is equal
 
 
 def test_scripts_of_locks_and_rate_limiters(connect: Connect) -> None:

@@ -10,11 +10,8 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
-from quorate.core.record import Context
-from quorate.core.store import Store
+from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
 
 Convert = Callable[[bytes], Any]
 """From an argument's text to its value; raises `CallerError`."""
@@ -60,22 +57,7 @@ def prefix(text: bytes, name: str = "PREFIX") -> bytes:
     return text
 
 
-def check_cell_name(size: int) -> None:
-    """Raise `CallerError` if a hash's field, or a member of a set, has so many bytes."""
-    if size > CELL_NAME_BYTES_MAX:
-        raise CallerError(f"a field or member has at most {CELL_NAME_BYTES_MAX} bytes; this one has {size}")
-
-
 def cursor(text: bytes, name: str = "CURSOR") -> str:
     if len(text) > _CURSOR_BYTES_MAX or not text.isascii():
         raise CallerError(f"{name} is not from an earlier page. Start again without it")
     return text.decode("ascii")
-
-
-def condition_of_context(store: Store, bucket: bytes, context: Context | None) -> int:
-    """The condition (`core.changes`) that a put's context stands for. Where there are no siblings, none could keep what
-    the writer has not seen, so the put must not replace it either."""
-    if context is None or not store.bucket_properties(bucket).serialised:
-        return ALWAYS
-    names_a_state = context.clock or (context.key_hash and not context.time)  # Else it has seen nothing.
-    return IF_UNCHANGED if names_a_state else ALWAYS

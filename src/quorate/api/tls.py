@@ -4,7 +4,7 @@
 missing, and health checks need none. A certificate from a wrong CA ends the handshake.
 
 **Memory.** TLS reads ahead, up to half a megabyte for each connection. Clients that have not authenticated must not be
-able to use that, so the kernel takes little from them (`server/tls_port.py`) until `take_in_more`.
+able to use that, so the kernel takes little from them (`server/network/tls_port.py`) until `take_in_more`.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 That is what makes the simulator honest (it runs the very code that production runs) and equal seeds give equal
 traces. The law reads every import statement, also inside functions and under `TYPE_CHECKING`.
 
-For `core/` and `node/` there is a list of what *may* be imported rather than of what may not: a clock, a random source
-or a thread that nobody has thought of is refused too. Extend it only by modules without time, chance, IO and threads.
+For `core/`, `data/` and `node/` there is a list of what *may* be imported, so an unforeseen clock, random source
+or thread is refused too. Extend it only by modules without time, chance, IO and threads.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ LAYERS: dict[str, frozenset[str]] = {
     "core": frozenset(),
     "node": frozenset({"core"}),
     "adapters": frozenset({"core"}),
-    "api": frozenset({"core"}),
+    "data": frozenset({"core"}),
+    "api": frozenset({"core", "data"}),
     "client": frozenset({"core"}),
     "server": frozenset({"core", "node", "adapters", "api", "dashboard", "_compiled", "_process"}),
     "dashboard": frozenset({"core"}),
@@ -31,7 +32,7 @@ LAYERS: dict[str, frozenset[str]] = {
     "__init__": frozenset({"client", "core", "aio", "_compiled"}),
     "aio": frozenset({"client", "core"}),
     "__main__": frozenset({"cli"}),
-    f"{TESTING}.sim": frozenset({"core", "node", "adapters", "api", "client", "_compiled"}),
+    f"{TESTING}.sim": frozenset({"core", "node", "adapters", "data", "api", "client", "_compiled"}),
     f"{TESTING}.fuzz": frozenset({"core", "node", "api", f"{TESTING}.sim"}),
     f"{TESTING}.trials": frozenset({"core", "adapters", "client", "server", f"{TESTING}.sim"}),
     f"{TESTING}.bench": frozenset({"core", "client", "_process"}),
@@ -76,7 +77,8 @@ PURE_MODULES = frozenset(
 """What the core may import besides itself."""
 NODE_MODULES = PURE_MODULES | {"logging"}
 """The node may say what it does; a log line changes nothing that it decides."""
-PURE_LAYERS = {"core": PURE_MODULES, "node": NODE_MODULES}
+DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json", "re"}
+PURE_LAYERS = {"core": PURE_MODULES, "data": DATA_MODULES, "node": NODE_MODULES}
 
 UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})
 """Calls that differ between two runs of one seed, or reach around the ports."""
@@ -183,6 +185,23 @@ def test_core_and_node_behave_the_same_in_every_run() -> None:
     assert [breach for file in files for breach in order_breaches(file)] == []
 
 
+def test_front_ends_leave_changes_to_the_data_layer() -> None:
+    """What a command writes is decided in `data/`, so that it is the same for every protocol."""
+    for file in source_files("src/quorate/api"):
+        for node in ast.walk(file.tree()):
+            name = getattr(node, "name" if isinstance(node, ast.alias) else "attr", None)
+            assert name not in ("Change", "DELETE"), file.path
+            assert not (isinstance(node, ast.Call) and ast.unparse(node.func) == "LifetimeRequest"), file.path
+            assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
+
+
+def test_servers_are_given_their_tables() -> None:
+    """Only `server.py` imports the commands or routes. Any other module would be in an import circle with them all."""
+    for file in source_files("src/quorate/api"):
+        tables = [name for _, name in imported_modules(file) if ".resp.commands" in name or ".http.routes" in name]
+        assert not tables or file.path.endswith("/server.py") or "/commands/" in file.path, file.path
+
+
 def test_only_assembly_points_know_adapters_and_nodes() -> None:
     """The law itself: whoever edits the table above must edit this too, and think twice."""
     sim, trials, fuzz = f"{TESTING}.sim", f"{TESTING}.trials", f"{TESTING}.fuzz"
@@ -209,6 +228,9 @@ def test_the_store_does_not_know_the_package_that_tests_it() -> None:
         ("src/quorate/node/x.py", "import threading"),
         ("src/quorate/node/x.py", "from quorate._platform import sync_file"),
         ("src/quorate/node/x.py", "from quorate.adapters.storage.memory import MemoryEngine"),
+        ("src/quorate/data/x.py", "from quorate.api.resp import replies"),
+        ("src/quorate/data/x.py", "import random"),
+        ("src/quorate/node/x.py", "from quorate.data.session import Session"),
         ("src/quorate/api/resp/x.py", "from quorate.node.node import Node"),
         ("src/quorate/api/resp/x.py", "from ...adapters import storage"),
         ("src/quorate/client/x.py", "if TYPE_CHECKING:\n    from quorate.server import process"),

@@ -8,8 +8,8 @@ from typing import Final
 
 import pytest
 
+from quorate.api.resp.command import Command
 from quorate.api.resp.commands import ALL_COMMANDS, admin, kv, ranges
-from quorate.api.resp.commands.command import Command
 from quorate.api.resp.rights import NEEDS, Need
 from tests.foreign.software import SOFTWARE
 

@@ -20,11 +20,11 @@ from quorate.api.http.documents import (
 )
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import documents_of, send
-from quorate.api.typed_values import siblings_of
 from quorate.core.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.core.causality.context import encode_context
 from quorate.core.keyspace import check_tag
 from quorate.core.store import KeysRequest
+from quorate.data.typed_values import siblings_of
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
@@ -69,9 +69,8 @@ async def list_keys(call: Call) -> web.StreamResponse:
         options.get("prefix", b""),
         options.get("limit", 100),
         options.get("cursor", ""),
-        options.get("timeout_ms", 0),
     )
-    page = await ask(call.store.keys, request)
+    page = await call.perform(lambda session: session.keys(request))
     return json_answer(KeysDocument([name_of(key) for key in page.keys], page.cursor or None))
 
 
@@ -84,13 +83,12 @@ async def get_range(call: Call) -> web.StreamResponse:
         begin,
         options.get("limit", 100),
         options.get("cursor", ""),
-        options.get("timeout_ms", 0),
-        options.get("from", b""),
-        options.get("to", b""),
-        options.get("reverse", False),
-        options.get("values", False),
+        start=options.get("from", b""),
+        stop=options.get("to", b""),
+        reverse=options.get("reverse", False),
+        values=options.get("values", False),
     )
-    page = await ask(call.store.keys, request)
+    page = await call.perform(lambda session: session.keys(request))
     entries = [RangeEntry(name_of(key)) for key in page.keys]
     if request.values:
         entries = [

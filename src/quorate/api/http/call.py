@@ -16,13 +16,15 @@ from multidict import CIMultiDict
 
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, of_failure
 from quorate.api.logins import Login
-from quorate.api.rights import Need
 from quorate.core.store import Failure
 from quorate.core.users import Account
+from quorate.data.keys import Key
+from quorate.data.rights import Need
+from quorate.data.session import Operation, Options, Session
 
 if TYPE_CHECKING:
     from quorate.api.http.connection import HttpConnection
-    from quorate.api.http.server import HttpServer
+    from quorate.api.http.listener import HttpListener
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
@@ -50,7 +52,7 @@ class Call:
 
     def __init__(
         self,
-        server: HttpServer,
+        server: HttpListener,
         connection: HttpConnection,
         request: web.BaseRequest,
         request_id: str,
@@ -84,6 +86,20 @@ class Call:
     def has_conditions(self) -> bool:
         """Can writes to its bucket have conditions? Only those to buckets without conflicts can."""
         return self.store.bucket_properties(self.path["bucket"]).serialised
+
+    @property
+    def key(self) -> Key:
+        return self.path["bucket"], self.path["key"]
+
+    async def perform(self, operation: Callable[[Session], Operation[Result]]) -> Result:
+        """Run an operation of the data layer with this call's rights and options. Raises a `Problem` if it fails."""
+        given = self.options
+        options = Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
+        session = Session(self.server.database, self.account, options)
+        result: Result | Failure = await answer_of(lambda reply: session.run(operation(session), reply))
+        if isinstance(result, Failure):
+            raise of_failure(result)
+        return result
 
     def hold(self, size: int) -> None:
         """Count `size` more bytes as held for this call until it ends; raises a `Problem` if there is no room."""

@@ -6,47 +6,45 @@ unanswered request is repeated.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from aiohttp import web
 from multidict import CIMultiDict
 
 from quorate.api.http.bodies import read_body
-from quorate.api.http.call import Call, answer_of, ask
+from quorate.api.http.call import Call, Result
 from quorate.api.http.conditions import refuse_conditions
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS, send
 from quorate.core.cells import (
-    COUNTER,
-    EXPIRY,
     HASH,
     SET,
     SORTED_SET,
     cells_of,
-    score_in,
     score_of,
     value_of,
     wrong_type,
 )
-from quorate.core.changes import ADD, ASSIGN, REMOVE, Change, Outcome
 from quorate.core.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.core.record_types import CellValue
-from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest
+from quorate.data.lifetimes import BUCKET, expiry_after
+from quorate.data.session import Operation, Session
+from quorate.data.types import cells, counters, hashes, sorted_sets
 
 TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
 
 async def get_cell(call: Call) -> web.StreamResponse:
-    options = call.options
-    request = GetRequest(call.path["bucket"], call.path["key"], options.get("r", 0), options.get("timeout_ms", 0))
-    result = await ask(call.store.get, request)
+    result = await call.perform(lambda session: session.get(call.key))
     if result.siblings:
         raise Problem("wrong-type", "the key holds a plain value, which has no cells: GET the key itself")
-    cells = () if result.collection is None else result.collection.cells
-    found = cells_of(cells, cells[0].name[:1] + call.path["cell"]) if cells else ()
-    if cells and "type" in options and cells[0].name[:1] != _kind(call):
-        raise Problem("wrong-type", wrong_type(cells[0].name[:1], _kind(call)))
+    held = () if result.collection is None else result.collection.cells
+    kind = held[0].name[:1] if held else _kind(call)
+    if "type" in call.options and kind != _kind(call):
+        raise Problem("wrong-type", wrong_type(kind, _kind(call)))
+    found = cells_of(held, kind + call.path["cell"])
     if not found:
         raise Problem("not-found", "the key holds no such cell")
     return await _answer(call, value_of(found))
@@ -62,12 +60,14 @@ async def put_cell(call: Call) -> web.StreamResponse:
         value = None
     elif kind == SORTED_SET:
         value = score_of(float(_number(body)))
-    await _change(call, Change(ASSIGN, kind + call.path["cell"], value))
+    member = (call.path["cell"], value)
+    await _write(call, lambda session, expiry_ms: cells.assign(session, call.key, kind, [member], expiry_ms=expiry_ms))
     return web.Response(status=204)
 
 
 async def delete_cell(call: Call) -> web.StreamResponse:
-    await _change(call, Change(REMOVE, _kind(call) + call.path["cell"]))
+    kind, member = _kind(call), call.path["cell"]
+    await _write(call, lambda session, expiry_ms: cells.remove(session, call.key, kind, [member], expiry_ms))
     return web.Response(status=204)
 
 
@@ -75,53 +75,33 @@ async def add_to_cell(call: Call) -> web.StreamResponse:
     kind = _kind(call)
     if kind == SET:
         raise Problem("bad-request", "members of a set have no number: choose ?type=hash or ?type=sorted-set")
-    return await _add(call, kind + call.path["cell"])
+    key, member, amount = call.key, call.path["cell"], await _amount(call)
+    total: CellValue
+    if kind == HASH:
+        total = await _write(call, lambda session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms))
+    else:
+        total = await _write(
+            call, lambda session, expiry_ms: sorted_sets.add(session, key, member, amount, expiry_ms=expiry_ms)
+        )
+    return await _answer(call, total)
 
 
 async def add_to_value(call: Call) -> web.StreamResponse:
-    return await _add(call, COUNTER)
+    amount = await _amount(call)
+    total = await _write(call, lambda session, expiry_ms: counters.add(session, call.key, amount, expiry_ms))
+    return await _answer(call, total)
 
 
-async def _add(call: Call, name: bytes) -> web.StreamResponse:
+async def _amount(call: Call) -> float:
     number = _number(await read_body(call, NUMBER_BYTES_MAX))
-    amount: CellValue = number if isinstance(number, int) else float(number)
-    if name[:1] == SORTED_SET:
-        amount = score_of(float(number))
-    sum_ = await _change(call, Change(ADD, name, amount))
-    return await _answer(call, score_in(sum_) if name[:1] == SORTED_SET else sum_)
+    return number if isinstance(number, int) else float(number)
 
 
-async def _change(call: Call, change: Change) -> Outcome:
+async def _write(call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
+    """Run `operation(session, expiry_ms)`, with the expiry that `?ttl=` asks for."""
     refuse_conditions(call)
-    options = call.options
-    changes = [change]
-    if "ttl" in options:
-        expiry_ms = call.server.clock.wall_ms() + options["ttl"] if options["ttl"] else 0
-        changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    request = PutRequest(
-        call.path["bucket"],
-        call.path["key"],
-        w=options.get("w", 0),
-        timeout_ms=options.get("timeout_ms", 0),
-        strict=options.get("strict", False),
-        changes=tuple(changes),
-    )
-    result = await ask(call.store.put, request)
-    if "ttl" in options and result.siblings:
-        # A number that was put, and then counted up, has a value beside the cells.
-        await _change_lifetime(call, expiry_ms)
-    return result.outcomes[0]
-
-
-async def _change_lifetime(call: Call, expiry_ms: int) -> None:
-    request = LifetimeRequest(call.path["bucket"], call.path["key"], expiry_ms, call.options.get("timeout_ms", 0))
-    result = await answer_of(call.store.change_lifetime, request)
-    if isinstance(result, Failure):
-        raise Problem(
-            "outcome-unknown",
-            f"the change was done, but the lifetime may be the old one: {result.message}; do not repeat the change",
-            outcome="unknown",
-        )
+    ttl_ms = call.options.get("ttl", BUCKET)
+    return await call.perform(lambda session: operation(session, expiry_after(ttl_ms, session.now_ms())))
 
 
 def _kind(call: Call) -> bytes:

@@ -14,15 +14,15 @@ from typing import Final
 from aiohttp import web
 from multidict import CIMultiDict
 
-from quorate.api.arguments import condition_of_context
 from quorate.api.http.call import Call
 from quorate.api.http.problems import PROBLEM_TYPE, Problem
 from quorate.api.http.siblings import documents_of, send
-from quorate.api.typed_values import siblings_of
 from quorate.core.buckets import needs_serialised
 from quorate.core.causality.context import encode_context
 from quorate.core.record import Context
 from quorate.core.store import GetResult
+from quorate.data.keys import condition_of_context
+from quorate.data.typed_values import siblings_of
 
 CONDITIONS: Final = ("If-Match", "If-None-Match")
 _TIMES: Final = ("If-Unmodified-Since", "If-Modified-Since")

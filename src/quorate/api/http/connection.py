@@ -28,7 +28,7 @@ from quorate.api.logins import Login
 from quorate.core import limits
 
 if TYPE_CHECKING:
-    from quorate.api.http.server import HttpServer
+    from quorate.api.http.listener import HttpListener
 
 _END_OF_HEAD = b"\r\n\r\n"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -52,7 +52,7 @@ class HttpConnection(web.RequestHandler):
         "login",
     )
 
-    def __init__(self, server: HttpServer, **options: Any) -> None:
+    def __init__(self, server: HttpListener, **options: Any) -> None:
         super().__init__(server, **options)
         self._server = server
         self.login: Login | None = None

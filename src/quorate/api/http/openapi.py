@@ -6,6 +6,7 @@ knows no percent-encoded bytes, and are described in words.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from quorate import __version__
-from quorate.api.http.call import JSON_TYPE, Call, json_answer
+from quorate.api.http.call import JSON_TYPE, Call, Handler, json_answer
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import PROBLEM_TYPE, ProblemDocument
 
@@ -39,15 +40,14 @@ _HEADERS: dict[str, tuple[str, Document]] = {
 _REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
-async def get_openapi(call: Call) -> web.StreamResponse:
-    return json_answer(_document())
+def handler(document: Callable[[], Document]) -> Handler:
+    """Serves the document, which is built on the first request."""
+    cached = lru_cache(maxsize=1)(document)
 
+    async def get_openapi(call: Call) -> web.StreamResponse:
+        return json_answer(cached())
 
-@lru_cache(maxsize=1)
-def _document() -> Document:
-    from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES  # noqa: PLC0415 - the table names our handler
-
-    return openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)
+    return get_openapi
 
 
 def openapi_document(

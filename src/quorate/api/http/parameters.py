@@ -18,7 +18,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from quorate.api.arguments import check_cell_name, cursor, integer_option, operation_id, prefix
+from quorate.api.arguments import cursor, integer_option, operation_id, prefix
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
@@ -36,6 +36,7 @@ from quorate.core.limits import (
 )
 from quorate.core.local_control import ACTIONS
 from quorate.core.record import Context
+from quorate.data.types.cells import check_cell_name
 
 Place = Literal["path", "query", "header"]
 Schema = dict[str, Any]

@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from quorate.api.http.problems import Problem
 from quorate.api.http.routing import Route
-from quorate.api.rights import Need
+from quorate.core.errors import Forbidden
 from quorate.core.users import Account
+from quorate.data.rights import Need, require
 
 NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
@@ -32,13 +33,7 @@ def need_of(route: Route) -> Need:
 
 def check_right(need: Need, account: Account, path: dict[str, Any]) -> None:
     """Raise a `Problem` if the user lacks the right to a call with these parameters in its path."""
-    if account.everything or need is Need.NOTHING:
-        return
-    if need not in (Need.READ, Need.WRITE):
-        raise Problem("forbidden", f"user '{account.name}' is no admin, and this is for admins")
-    bucket: bytes = path["bucket"]
-    if not (account.writes if need is Need.WRITE else account.reads)(bucket):
-        shown = bucket.decode(errors="backslashreplace")
-        right = "write" if need is Need.WRITE else "read"
-        advice = "An admin can allow it with `quorate user set`"
-        raise Problem("forbidden", f"user '{account.name}' may not {right} bucket '{shown}'. {advice}")
+    try:
+        require(account, need, path.get("bucket", b""))
+    except Forbidden as error:
+        raise Problem("forbidden", str(error)) from None

@@ -254,7 +254,8 @@ LOCAL = (
 )  # fmt: skip
 
 OPENAPI = (
-    Route("GET", "/openapi.json", "openapi", "This document.", openapi.get_openapi,
+    Route("GET", "/openapi.json", "openapi", "This document.",
+          openapi.handler(lambda: openapi.openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)),
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip
 

@@ -23,11 +23,11 @@ from xxhash import xxh3_64_hexdigest
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument, timestamp
 from quorate.api.http.problems import Problem
-from quorate.api.typed_values import siblings_of
 from quorate.core.causality.context import encode_context
 from quorate.core.limits import HTTP_PIECE_BYTES
 from quorate.core.record import Sibling
 from quorate.core.store import GetResult
+from quorate.data.typed_values import siblings_of
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"

@@ -15,41 +15,28 @@ from aiohttp import web
 
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
-from quorate.api.http.call import Call, ask
+from quorate.api.http.call import Call
 from quorate.api.http.conditions import condition_of, unmet
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import answer
-from quorate.api.typed_values import is_typed, typed_put
 from quorate.core.causality.context import encode_context
-from quorate.core.store import GetRequest, PutRequest
+from quorate.core.store import PutRequest
+from quorate.data.lifetimes import BUCKET
+from quorate.data.typed_values import is_typed, typed_put
 
 _NO_BODY_MAX = 64 * 1024
 
 
 async def get_value(call: Call) -> web.StreamResponse:
-    options = call.options
-    request = GetRequest(call.path["bucket"], call.path["key"], options.get("r", 0), options.get("timeout_ms", 0))
-    return await answer(call, await ask(call.store.get, request))
+    return await answer(call, await call.perform(lambda session: session.get(call.key)))
 
 
 async def put_value(call: Call) -> web.StreamResponse:
     condition, context = condition_of(call)
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
     value = await read_body(call, call.server.value_bytes_max)
-    options = call.options
-    request = PutRequest(
-        call.path["bucket"],
-        call.path["key"],
-        value,
-        kind,
-        context,
-        options.get("w", 0),
-        options.get("ttl", -1),
-        options.get("Quorate-Operation", 0),
-        options.get("timeout_ms", 0),
-        strict=options.get("strict", False),
-        condition=condition,
-    )
+    ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
+    request = PutRequest(*call.key, value, kind, context, ttl_ms=ttl_ms, operation=operation, condition=condition)
     if is_typed(kind):
         request = typed_put(request, call.server.clock.wall_ms(), call.has_conditions)
     return await _put(call, request)
@@ -59,29 +46,18 @@ async def delete_value(call: Call) -> web.StreamResponse:
     condition, context = condition_of(call)
     if call.request.body_exists:
         await read_body(call, _NO_BODY_MAX)
-    options = call.options
-    request = PutRequest(
-        call.path["bucket"],
-        call.path["key"],
-        context=context,
-        w=options.get("w", 0),
-        operation=options.get("Quorate-Operation", 0),
-        timeout_ms=options.get("timeout_ms", 0),
-        delete=True,
-        strict=options.get("strict", False),
-        condition=condition,
-    )
+    operation = call.options.get("Quorate-Operation", 0)
+    request = PutRequest(*call.key, context=context, operation=operation, delete=True, condition=condition)
     return await _put(call, request)
 
 
 async def _put(call: Call, request: PutRequest) -> web.StreamResponse:
-    result = await ask(call.store.put, request)
+    result = await call.perform(lambda session: session.put(request))
     if not result.done and result.before is not None:
         return await unmet(call, result.before)
     if "return" in call.options:
         try:
-            read = GetRequest(request.bucket, request.key, timeout_ms=request.timeout_ms)
-            return await answer(call, await ask(call.store.get, read))
+            return await get_value(call)
         except Problem:
             # The write is done, whatever became of the read: the answer must not say otherwise.
             pass

@@ -1,40 +1,40 @@
-"""EXEC in `conflicts=none` buckets: the commands of a transaction on one key run as one (`isolation`).
+"""EXEC in `conflicts=none` buckets: the commands of a transaction on one key run as one (`data.transactions`).
 
 A batch falls into parts: commands that name a key in common, directly or through others, are in one. Each part with
 several commands runs isolated, beside the other parts. If the client watches keys, all commands on such buckets are one
 part, and nothing of the batch is done if a watched key has changed.
 
 All other commands follow, as `transactions` describes. The replies to those that have run come out of
-`IsolationState.prepared` then, with an EXEC in the place of each.
+`RespConnection.prepared` then, with an EXEC in the place of each.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import WRITE, Command
-from quorate.api.resp.fan_out import FanOut
-from quorate.api.resp.isolation import IsolatedRun, execute, may_be_isolated
+from quorate.api.resp.call import Call, encoded, execute, handler_of
+from quorate.api.resp.command import WRITE, Command
 from quorate.api.resp.key_order import NO_KEYS
-from quorate.api.resp.key_snapshots import Key, SnapshotStore
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.record import Context
 from quorate.core.store import Failure
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
+from quorate.data.transactions.runner import WatchedKeyChanged, atomically
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
-    from quorate.api.resp.pending_replies import PendingReply
 
 _EXEC: Final = b"EXEC"
 _MIXED: Final = (
     "nothing was done: after WATCH, a transaction cannot have commands on all keys, such as SCAN, and it cannot use "
-    "one of its keys in a KV command, in ZMPOP, or together with a key of an always-writable bucket. Send them "
+    "one of its keys in a KV command, or together with a key of an always-writable bucket. Send them "
     "after EXEC"
 )
 
@@ -53,7 +53,7 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     """Run this batch and reply, if any of it has to be isolated; else do nothing. Raises `CallerError`."""
     parts = _parts(connection, commands, bool(watched))
     if parts:
-        command = Command("exec", _Batch(commands, parts, watched).start, 1, 1, "", WRITE)
+        command = Command("exec", handler_of(_Batch(commands, parts, watched).run), 1, 1, "", WRITE)
         run_in_order(connection, command, [_EXEC])
     return bool(parts)
 
@@ -82,7 +82,7 @@ def _parts(connection: RespConnection, commands: list[list[bytes]], watching: bo
                 serialised[bucket] = store.bucket_properties(bucket).serialised
         if not any(serialised[bucket] for bucket, _ in keys):
             continue
-        if not (may_be_isolated(command) and all(serialised[bucket] for bucket, _ in keys)):
+        if not (command.run is not None and all(serialised[bucket] for bucket, _ in keys)):
             elsewhere.update(dict.fromkeys(keys))
             continue
         part = together if watching else _joined(part_of, keys)
@@ -121,45 +121,35 @@ class _Batch:
         self._bodies: dict[int, bytes] = {}
         """The replies that are known, by the places of their commands."""
 
-    def start(self, connection: RespConnection, arguments: list[bytes]) -> None:
-        pending = connection.pending_reply()
-        pending.hold(sum([held_bytes_of(command) for command in self._commands]))
-        scratch = connection.server.scratch(connection)
-
-        def ask(index: int, answer: Callable[[Any], None]) -> None:
-            part = self._parts[index]
-            places = sorted(part.places)
-
-            def run(snapshot: SnapshotStore) -> bytes:
-                scratch.store = snapshot  # type: ignore[assignment]
-                for place in places:
-                    self._bodies[place] = execute(scratch, self._commands[place])
-                return b""
-
-            def ended(reply: bytes | Failure | None) -> None:
-                if isinstance(reply, Failure):
-                    self._bodies.update(dict.fromkeys(places, replies.failure(reply)))
-                pending.hold(sum([len(self._bodies.get(place, b"")) for place in places]))
-                answer((reply,))
-
-            IsolatedRun(connection, part.keys, run, ended, self._watched).start()
-
-        FanOut(connection.server.memory, len(self._parts), ask, lambda ended: self._reply(pending, ended), writes=False)
-
-    def _reply(self, pending: PendingReply, ended: Any) -> None:
-        if self._watched and ended[0][0] is None:
-            pending.fill(replies.null_array(pending.resp3))
-            return
-        if self._watched and isinstance(ended[0][0], Failure):
-            pending.fill(replies.failure(ended[0][0]))
-            return
+    async def run(self, call: Call, arguments: list[bytes]) -> bytes:
+        call.hold(sum([held_bytes_of(command) for command in self._commands]))
+        try:
+            failures = await for_each(call, self._parts, lambda part: self._run_part(call.fork(), part))
+        except WatchedKeyChanged:
+            return replies.null_array(call.resp3)
+        if self._watched and failures[0] is not None:
+            return encoded(failures[0])
         header = b"*%d\r\n" % len(self._commands)
-        if len(self._bodies) == len(self._commands):
-            pending.fill(header + b"".join([self._bodies[place] for place in range(len(self._commands))]))
-            return
-        connection = pending.connection
-        connection.isolation.prepared = deque([self._bodies[place] for place in sorted(self._bodies)])
-        connection.run_again(
+        bodies = [self._bodies[place] for place in sorted(self._bodies)]
+        if len(bodies) == len(self._commands):
+            return header + b"".join(bodies)
+        call.connection.prepared = deque(bodies)
+        call.connection.run_again(
             [[_EXEC] if place in self._bodies else arguments for place, arguments in enumerate(self._commands)]
         )
-        pending.fill(header)
+        return header
+
+    async def _run_part(self, call: Call, part: Part) -> Failure | None:
+        """If the part fails, each of its commands replies with that failure."""
+        places, table = sorted(part.places), call.connection.server.commands
+
+        async def body(call: Call) -> None:
+            for place in places:
+                arguments = self._commands[place]
+                self._bodies[place] = await execute(call, table.all[arguments[0].upper()], arguments)
+
+        failure = await call.outcome(atomically(call, part.keys, body, self._watched))
+        if failure is not None:
+            self._bodies.update(dict.fromkeys(places, encoded(failure)))
+        call.hold(sum([len(self._bodies[place]) for place in places]))
+        return failure

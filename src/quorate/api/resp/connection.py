@@ -21,97 +21,93 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from quorate.api.logins import Login
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.commands.command import Command
-from quorate.api.resp.commands.options import TimeLimit
+from quorate.api.resp.command import Command
 from quorate.api.resp.deadlines import LATE, Late, time_left
-from quorate.api.resp.isolation_state import IsolationState
 from quorate.api.resp.key_order import NO_KEYS, KeyOrder
 from quorate.api.resp.liveness import peer_closed
+from quorate.api.resp.options import TimeLimit
+from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
-from quorate.api.resp.patience import PatientStore
 from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.rights import check_rights
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.core import limits
 from quorate.core.errors import CallerError, Overloaded
+from quorate.core.record import Context
 from quorate.core.store import Failure, Store
 from quorate.core.users import NOTHING, Account
 from quorate.core.wire.age import FrameAge
+from quorate.data.keys import Key
 
 if TYPE_CHECKING:
-    from quorate.api.resp.commands.blocking import BlockedPop
-    from quorate.api.resp.commands.transactions import Transaction
-    from quorate.api.resp.server import RespServer
+    from quorate.api.resp.listener import RespListener
     from quorate.api.resp.subscriptions import Subscriber
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
+
+
+class Blocked(Protocol):
+    """A blocking pop."""
+
+    def hand_over(self) -> None:
+        """Its reply is the next to be written, or the connection is lost."""
+
+    def wake(self) -> None:
+        """The blocking pops before it have ended."""
 
 
 class RespConnection:
     """The protocol object of one client: has what `asyncio.Protocol` asks for, and is none by name, since an extension
     class cannot inherit from one (`quorate._compiled`)."""
 
-    def __init__(self, server: RespServer, number: int, commands: dict[bytes, Command]) -> None:  # noqa: PLR0915
+    def __init__(self, server: RespListener, number: int, commands: dict[bytes, Command]) -> None:
         self.server = server
-        self.store: Store = cast(Store, PatientStore(self, server.store))
-        self.number = number
-        """Redis's client id."""
+        self.store: Store = cast(Store, RetryingStore(self, server.store))
+        self.number = number  # Redis's client id.
         self.commands = commands
         """What this client may call now: a few before it has authenticated, then all; see also `hold`."""
-        self.held_because = ""
-        """Why all other commands are refused; empty: they are not."""
+        self.held_because = ""  # Why all other commands are refused; empty: they are not.
         self.subscriber: Subscriber | None = None
-        self.transaction: Transaction | None = None
-        """The commands since MULTI."""
-        self.isolation = IsolationState()
+        self.transaction: Transaction | None = None  # The commands since MULTI.
+        self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
+        self.prepared: deque[bytes] = deque()
+        """Replies to the commands of a transaction that have already run (`batches`)."""
         self.authenticated = False
         self.stranger = True
         """It has not run a command that needs authentication where there is a password. It goes first when connections
         run out."""
         self.login: Login | None = None
-        self.account = NOTHING
-        """The current rights of `login`."""
-        self.runs_alone = False
-        """Later commands wait: credentials are being judged, or a command on all keys runs."""
+        self.account = NOTHING  # The current rights of `login`.
+        self.runs_alone = False  # Later commands wait: credentials are being judged, or a command on all keys runs.
         self.failed_logins = 0
         self.resp3 = False
         self.client_release = first_release.UNKNOWN
         self.name, self.address = b"", ""
-        self.pending: deque[PendingReply] = deque()
-        """Of commands whose replies have not left, oldest first."""
-        self.blocked: dict[PendingReply, BlockedPop] = {}
-        """Blocking pops that have no reply yet, oldest first."""
+        self.pending: deque[PendingReply] = deque()  # Of commands whose replies have not left, oldest first.
+        self.blocked: dict[PendingReply, Blocked] = {}  # Blocking pops that have no reply yet, oldest first.
         self.key_order = KeyOrder()
-        self.unordered = False
-        """The client does not want commands on the same key to wait for each other."""
-        self.in_flight = 0
-        """Requests that the commands which are running may have in flight."""
-        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX
-        """Lower for a while after the node was overloaded."""
-        self.waited_ms = 0
-        """How long the command that is starting had to wait for others."""
+        self.unordered = False  # The client does not want commands on the same key to wait for each other.
+        self.in_flight = 0  # Requests that the commands which are running may have in flight.
+        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Lower for a while after the node was overloaded.
+        self.waited_ms = 0  # How long the command that is starting had to wait for others.
         self.held_bytes = 0
-        self._counted_bytes = 0
-        """How much of that, and of what the client has not read, counts in `server.memory`."""
+        self._counted_bytes = 0  # How much of that, and of what the client has not read, counts in `server.memory`.
         self.flush_due = False
         self.connected_ms = self.received_ms = server.now_ms
-        self._age = FrameAge()
-        """Of commands that say when they were sent."""
+        self._age = FrameAge()  # Of commands that say when they were sent.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._closing = False
-        self._input_ended = False
-        """The client has closed its side, or this node has aborted the connection."""
-        self._reading_paused = False
-        """No further command is parsed. The socket is paused too, unless a pop is blocked."""
+        self._input_ended = False  # The client has closed its side, or this node has aborted the connection.
+        self._reading_paused = False  # No further command is parsed. The socket is paused too, unless a pop is blocked.
         self._socket_paused = False
-        self._read_ahead = bytearray()
-        """Bytes that have arrived while reading was paused."""
+        self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_since_ms: float | None = None
         self._partial_bytes = 0
         self._writing_paused_since_ms: float | None = None
@@ -242,7 +238,7 @@ class RespConnection:
         store = self.server.store
         self.unordered = unordered
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
-        self.store = store if unordered else cast(Store, PatientStore(self, store))
+        self.store = store if unordered else cast(Store, RetryingStore(self, store))
 
     @property
     def open(self) -> bool:
@@ -299,7 +295,7 @@ class RespConnection:
         self.held_because = ""
         self.commands = self.server.commands_for(self)
 
-    def block(self, pending: PendingReply, pop: BlockedPop) -> None:
+    def block(self, pending: PendingReply, pop: Blocked) -> None:
         """Register a blocking pop, and watch for the end of the connection while it waits."""
         self.blocked[pending] = pop
         self._adjust_socket()

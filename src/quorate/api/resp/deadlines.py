@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.options import NOT_SAID, TimeLimit
+from quorate.api.resp.options import NOT_SAID, TimeLimit
 from quorate.core.errors import Overloaded
 from quorate.core.ports import Clock
 from quorate.core.wire.age import FrameAge

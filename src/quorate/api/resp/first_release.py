@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.resp.commands.options import NOT_SAID, TimeLimit
+from quorate.api.resp.options import NOT_SAID, TimeLimit
 
 UNKNOWN: Final = 0
 LATER: Final = 1

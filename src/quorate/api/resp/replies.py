@@ -9,19 +9,22 @@ Rejected: sending text as RESP3 verbatim strings. No client needs them, and some
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
-from quorate.core.limits import ERROR_REPLY_BYTES_MAX
+from quorate.core.errors import CallerError
+from quorate.core.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
 from quorate.core.store import Failure
 
 OK: Final = b"+OK\r\n"
+PONG: Final = b"+PONG\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 _NULL_RESP2: Final = b"$-1\r\n"
 _NULL_RESP3: Final = b"_\r\n"
 _NULL_ARRAY_RESP2: Final = b"*-1\r\n"
+_NAME_BYTES_SHOWN: Final = 64
 _WHOLE_MAX: Final = 1e17
 _NOT_IN_A_LINE: Final = bytes.maketrans(b"\r\n\0", b"   ")
 _json: Final = msgspec.json.Encoder()
@@ -33,6 +36,32 @@ def null(resp3: bool) -> bytes:
 
 def bulk(body: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(body), body)
+
+
+def optional(body: bytes | None, resp3: bool) -> bytes:
+    return null(resp3) if body is None else bulk(body)
+
+
+def bulks(bodies: list[bytes]) -> bytes:
+    return array([bulk(body) for body in bodies])
+
+
+def fields(items: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
+    """A map of bulk strings."""
+    body = b"".join([b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value) for name, value in items])
+    return b"%%%d\r\n%b" % (len(items), body) if resp3 else b"*%d\r\n%b" % (2 * len(items), body)
+
+
+def time(unix_ms: int) -> bytes:
+    """Seconds and microseconds, as TIME replies."""
+    return bulks([b"%d" % (unix_ms // 1000), b"%d" % (unix_ms % 1000 * 1000)])
+
+
+def check_size(parts: Sequence[bytes | None]) -> None:
+    """Raise `CallerError` if a reply of these parts would be too large. One value may be among them many times."""
+    size = sum([len(part) for part in parts if part is not None])
+    if size > COMMAND_BYTES_MAX:
+        raise CallerError(f"the reply would have {size} bytes, and {COMMAND_BYTES_MAX} are allowed; ask for fewer")
 
 
 def integer(number: int) -> bytes:
@@ -110,6 +139,11 @@ def error(code: str, message: str) -> bytes:
     """An error reply: one line, of bounded length, whatever the message quotes."""
     line = f"{code} {message}".encode(errors="replace").translate(_NOT_IN_A_LINE)
     return b"-%b\r\n" % line[:ERROR_REPLY_BYTES_MAX]
+
+
+def shown(name: bytes) -> str:
+    """A command's name as errors quote it."""
+    return name[:_NAME_BYTES_SHOWN].decode("latin-1")
 
 
 def caller_error(problem: Exception) -> bytes:

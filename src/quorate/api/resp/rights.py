@@ -18,16 +18,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.command import Command
-from quorate.api.resp.commands.scan import pattern_of
+from quorate.api.resp.command import Command
 from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
-from quorate.api.resp.key_patterns import KeyPattern
+from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
-from quorate.api.rights import Need
-from quorate.core.errors import CallerError
+from quorate.core.errors import CallerError, Forbidden
 from quorate.core.keyspace import split_name
 from quorate.core.users import NO_ADMIN, Account
+from quorate.data.key_patterns import KeyPattern
+from quorate.data.rights import Need, require
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -56,6 +55,11 @@ def _writing(arguments: list[bytes]) -> Buckets:
     return Need.WRITE, [bucket_of(CHANNEL, arguments[1])]
 
 
+def _scanning(arguments: list[bytes]) -> Need | bytes:
+    pattern: KeyPattern | None = parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH")
+    return pattern.bucket if pattern is not None and pattern.bucket else Need.NOTHING
+
+
 NEEDS: Final[dict[str, Need | NeedOf]] = {
     # The connection, and what clients route by.
     **dict.fromkeys(("hello", "auth", "quit", "reset", "ping", "echo", "select", "acl", "http"), Need.NOTHING),
@@ -78,7 +82,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.defaults": lambda arguments: Need.NOTHING if len(arguments) == 1 else Need.ACTION,
     "kv.keys": lambda arguments: arguments[1],
     # Of all buckets, they go by the rights of the user themselves.
-    "scan": lambda arguments: pattern_of(arguments).bucket or Need.NOTHING,
+    "scan": _scanning,
     "keys": lambda arguments: KeyPattern(arguments[1]).bucket or Need.NOTHING,
     **dict.fromkeys(("dbsize", "randomkey", "flushdb", "flushall"), Need.NOTHING),
     # What operators look at.
@@ -118,10 +122,13 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
         return b""
     for need, buckets in _needs(command, arguments):
         if need is Need.ADMIN or need is Need.ACTION:
-            return _refuse(connection, account, command, "", b"")
+            text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
+            return _refuse(connection, account, command, text, b"")
         for bucket in buckets:
-            if not (account.reads(bucket) if need is Need.READ else account.writes(bucket)):
-                return _refuse(connection, account, command, need.name.lower(), bucket)
+            try:
+                require(account, need, bucket)
+            except Forbidden as error:
+                return _refuse(connection, account, command, str(error), bucket)
     return b""
 
 
@@ -141,19 +148,15 @@ def _needs(command: Command, arguments: list[bytes]) -> list[Buckets]:
     return [(found, [])] if isinstance(found, Need) else [found]
 
 
-def _refuse(connection: RespConnection, account: Account, command: Command, right: str, bucket: bytes) -> bytes:
-    name = account.name
+def _refuse(connection: RespConnection, account: Account, command: Command, text: str, bucket: bytes) -> bytes:
     shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
-    text = f"user '{name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
-    if right:
-        text = f"user '{name}' may not {right} bucket '{shown}'. An admin can allow it with `quorate user set`"
-    connection.server.logins.audit.denied(name, connection.address, f"{command.name} {shown}".rstrip())
+    connection.server.logins.audit.denied(account.name, connection.address, f"{command.name} {shown}".rstrip())
     return replies.error("NOPERM", text)
 
 
-def audited_commands() -> dict[bytes, Command]:
-    """All commands. Those that are operators' actions write to the audit log."""
-    return {name: _logged(command) for name, command in ALL_COMMANDS.items()}
+def audited(commands: dict[bytes, Command]) -> dict[bytes, Command]:
+    """The same commands, but operators' actions write to the audit log."""
+    return {name: _logged(command) for name, command in commands.items()}
 
 
 def _logged(command: Command) -> Command:

@@ -25,6 +25,8 @@ _NUMBER_BITS: Final = 53
 Owner = tuple[str, bytes]
 """A user, and the type and name of the key whose cells are scanned; empty for SCAN."""
 
+CURSOR_MAX = (1 << 63) - 1
+
 
 class ScanCursors:
     """A map from integer to cursor, least recently used first. 0 is Redis's beginning and end, and the text ''."""

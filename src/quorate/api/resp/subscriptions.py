@@ -12,12 +12,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.glob import Token, compile_glob, literal_prefix, matches
 from quorate.api.resp.liveness import keep_alive
 from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.users import ANY, Account
+from quorate.data.glob import Token, compile_glob, literal_prefix, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -13,7 +13,7 @@ from quorate.core import limits
 from quorate.core.store import Failure
 
 if TYPE_CHECKING:
-    from quorate.api.resp.commands.command import Command
+    from quorate.api.resp.command import Command
     from quorate.api.resp.connection import RespConnection
     from quorate.api.resp.key_order import Ticket
     from quorate.api.resp.pending_replies import PendingReply

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.api.arguments import operation_id
+from quorate.api.http.listener import FAILURES_LOGGED_MAX
 from quorate.api.http.parameters import unescape
-from quorate.api.http.server import FAILURES_LOGGED_MAX
 from quorate.api.http.siblings import boundary_of, multipart_body
 from quorate.core import limits
 from quorate.core.record import Sibling

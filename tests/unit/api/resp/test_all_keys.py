@@ -76,7 +76,7 @@ def test_many_keys_come_in_pages() -> None:
 
 @pytest.mark.sources
 def test_names_that_fit_into_no_reply_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.api.resp.commands.all_keys.COMMAND_BYTES_MAX", 20)
+    monkeypatch.setattr("quorate.data.listing.COMMAND_BYTES_MAX", 20)
     session = session_with_names()
     assert session.call("KEYS", "carts:x") == [b"carts:x"]
     assert "use SCAN" in session.error("KEYS", "*")
@@ -94,7 +94,7 @@ def test_a_flush_ends_when_its_client_has_gone(caplog: pytest.LogCaptureFixture)
         session.scheduler.run()
     session.store.mode = "at once"
     assert Session(server=session.server).call("DBSIZE") == 1
-    assert f"{LIST_PAGE_KEYS_MAX} keys deleted, then the client closed the connection" in caplog.text
+    assert f"{LIST_PAGE_KEYS_MAX} keys deleted, then: the client closed the connection" in caplog.text
 
 
 def test_a_flush_that_fails_says_what_is_done(caplog: pytest.LogCaptureFixture) -> None:
@@ -108,7 +108,7 @@ def test_a_flush_that_fails_says_what_is_done(caplog: pytest.LogCaptureFixture) 
     session.scheduler.run()
     [error] = session.replies()
     assert str(error).startswith("UNKNOWN 3 of 4 keys are done")
-    assert "0 keys deleted, then: 3 of 4 keys are done" in caplog.text
+    assert "3 of 4 keys are done" in caplog.text
 
 
 def test_later_commands_of_the_connection_wait_for_a_flush() -> None:

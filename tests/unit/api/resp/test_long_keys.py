@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.api.resp.command import Command
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.command import Command
 from quorate.core.limits import KEY_BYTES_MAX
 from tests.unit.resp_session import Session, command, parse_replies
 

@@ -12,9 +12,9 @@ from quorate.api.audit import KINDS_MAX
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS, SOURCES
 from quorate.api.resp.scripting.scripts import CHANNEL
-from quorate.api.rights import Need
 from quorate.core.buckets import BucketProperties
 from quorate.core.store import GetRequest, KeysRequest, LifetimeRequest, PutRequest
+from quorate.data.rights import Need
 from tests.unit.api.resp.test_rights import OPERATORS, key_commands
 from tests.unit.isolated_sessions import SERIALISED, Client, Clients, as_text
 from tests.unit.resp_session import Session, command

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.core.keyspace import split_name
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.small_cluster import SmallCluster
 
@@ -38,7 +39,7 @@ def test_each_worker_gets_a_job_by_one_write_for_all(command: str, first: int) -
     assert sorted(name for name, _ in got) == queue.names[first : first + WORKERS]  # type: ignore[misc]
     requests = queue.cluster.nodes[1].load.requests_made - before
     assert requests < 2 * WORKERS, "a read for each, and a few writes"
-    assert queue.server.taken == {}
+    assert queue.server.database.taken == {}
 
 
 def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
@@ -46,25 +47,25 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
     got = queue.take("ZPOPMIN", "jobs")
     assert sorted([reply for reply in got if reply]) == [[name, b"%d" % n] for n, name in enumerate(queue.names)]  # type: ignore[type-var]
     assert got.count([]) == WORKERS - 3
-    assert queue.server.taken == {}
+    assert queue.server.database.taken == {}
 
 
 def test_members_of_a_set_are_taken_in_the_same_way() -> None:
     queue = Queue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
     assert len(set(got)) == WORKERS and set(got) < set(queue.names)
-    assert queue.server.taken == {}
+    assert queue.server.database.taken == {}
 
 
 def test_a_job_whose_worker_got_no_answer_is_not_kept_from_others() -> None:
     queue = Queue(5)
     worker, other = queue.workers[:2]
     worker.send("ZPOPMIN", "jobs")
-    while not queue.server.taken:
+    while not queue.server.database.taken:
         queue.cluster.world.run(1)
-    assert queue.server.taken == {b"jobs": {b"z" + queue.names[0]}}
+    assert queue.server.database.taken == {split_name(b"jobs"): {b"z" + queue.names[0]}}
     queue.cluster.muted = {2, 3}
     assert str(worker.receive()).startswith("UNKNOWN")
-    assert queue.server.taken == {}
+    assert queue.server.database.taken == {}
     queue.cluster.muted = set()
     assert other.call("ZCARD", "jobs") == 4, "it was removed where the write has arrived"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorate.api.resp.command import Command
 from quorate.api.resp.commands import (
     admin,
     all_keys,
@@ -9,9 +10,9 @@ from quorate.api.resp.commands import (
     blocking,
     cluster,
     connection,
-    copies,
     counters,
     expiry,
+    generic,
     hashes,
     hyperloglogs,
     introspection,
@@ -21,42 +22,31 @@ from quorate.api.resp.commands import (
     member_changes,
     pubsub,
     ranges,
-    scan,
     scripts,
     secret,
-    set_algebra,
     sets,
     sorted_algebra,
-    sorted_pops,
     sorted_ranges,
     sorted_sets,
-    string_parts,
     strings,
     transactions,
     users,
-    values,
 )
-from quorate.api.resp.commands.command import Command
 
 _MODULES = (
     kv,
-    values,
     strings,
-    string_parts,
     counters,
     hashes,
     sets,
-    set_algebra,
     sorted_sets,
     sorted_ranges,
-    sorted_pops,
     sorted_algebra,
     lists,
     blocking,
     hyperloglogs,
-    copies,
     expiry,
-    scan,
+    generic,
     all_keys,
     ranges,
     admin,

@@ -12,8 +12,8 @@ import msgspec
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option, prefix
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.commands.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, on_key
-from quorate.api.resp.commands.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, direct
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.buckets import DEFAULTS
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name, split_name
@@ -158,7 +158,7 @@ _KEYS_OPTIONS: dict[bytes, Convert] = {
 }
 
 COMMANDS = [
-    on_key("kv.where", kv_where, 2, 2, "Where a key lives and what each replica holds", READ, "kv"),
+    direct("kv.where", kv_where, 2, 2, "Where a key lives and what each replica holds", READ, "kv"),
     Command("kv.keys", kv_keys, 2, ANY_NUMBER, "A page of a bucket's keys", READ, group="kv"),
     Command("kv.status", kv_status, 1, 1, "The cluster as this node sees it", ADMIN, group="kv"),
     Command(

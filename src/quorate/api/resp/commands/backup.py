@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.arguments import integer
-from quorate.api.resp.commands.command import ADMIN, Command
+from quorate.api.resp.command import ADMIN, Command
 from quorate.core.backups import KEEP_MAX, Backups
 from quorate.core.causality.actor import EPOCH_MASK
 from quorate.core.errors import CallerError

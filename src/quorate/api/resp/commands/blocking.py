@@ -1,40 +1,38 @@
-"""BLPOP, BZPOPMIN and their kin: take an element of a list or sorted set, and wait for one if there is none.
+"""BLPOP, BZPOPMIN and their variants: take an element of a list or sorted set, and wait for one if there is none.
 
 They look again every `LOOK_AGAIN_MS`, since an element may be added through any node. As in Redis, the connection runs
-no other command until the reply. Only buckets without conflicts have them: there, each element gets to one client.
+no other command until the reply. They need a `conflicts=none` bucket, where each element goes to one client.
 
 A client that has closed its connection takes nothing, and neither does a user who has lost the right. Both are checked
 before an element is removed, and again just before the reply is written. In the second case the element is put back
-(`put_back`). TCP does not distinguish a half close from a close, so a half close also ends the pop, with a null reply.
-As in Redis, the commands behind a pop that had to wait are then dropped. Once a reply is written to the socket it
-counts as delivered: the protocol has no acknowledgements.
+(`data.types.queues`). TCP does not distinguish a half close from a close, so a half close also ends the pop, with a
+null reply. As in Redis, the commands behind a pop that had to wait are then dropped. Once a reply is written to the
+socket it counts as delivered: the protocol has no acknowledgements.
 
 Rejected: to have nodes wake each other's clients. A message that is lost would leave a client waiting.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import logging
 from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, WRITE, Command
-from quorate.api.resp.commands.put_back import PutBack, Taken
-from quorate.api.resp.commands.transactions import NOT_IN_TRANSACTIONS
-from quorate.api.resp.commands.typed import of_type
-from quorate.api.resp.commands.whole_collections import removal
-from quorate.api.resp.isolation import IsolatedRun, refuse_other_buckets
+from quorate.api.resp.call import Call
+from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
 from quorate.api.resp.liveness import keep_alive
 from quorate.core.cells import LIST, SORTED_SET
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
-from quorate.core.sorted_sets import SortedSet
-from quorate.core.store import Collection, Failure, GetRequest, GetResult
+from quorate.core.store import Failure
+from quorate.core.users import EVERYTHING
+from quorate.data.keys import require_no_conflicts
+from quorate.data.transactions.runner import atomically
+from quorate.data.types import queues
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
-    from quorate.api.resp.key_snapshots import SnapshotStore
 
 LOOK_AGAIN_MS: Final = 100
 _TIMEOUT_S_MAX: Final = 1e9
@@ -46,8 +44,7 @@ _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
 
-Choose = Callable[[bytes, Collection, bool], tuple[bytes, Taken, list[bytes]]]
-"""For a key, its collection and `resp3`: the name of the cell to remove, its element, and its part of the reply."""
+log = logging.getLogger("quorate.server")
 
 
 class BlockedPop:
@@ -59,7 +56,7 @@ class BlockedPop:
         command: Command,
         arguments: list[bytes],
         kind: bytes,
-        choose: Choose,
+        last: bool,
         timeout_s: float,
     ) -> None:
         self._connection = connection
@@ -70,9 +67,10 @@ class BlockedPop:
         self._names = arguments[1:-1]
         self._keys = [split_name(name) for name in self._names]
         self._kind = kind
-        self._choose = choose
+        self._last = last
         self._ends_ms = self._server.clock.monotonic_ms() + 1000 * (timeout_s or _TIMEOUT_S_MAX)
-        self._pending = connection.pending_reply()
+        self._call = Call(connection)
+        self._pending = self._call.pending
         self._null = replies.null_array(self._pending.resp3)
         self._next_look: object | None = None
         """Identifies the timer that is to start the next attempt; None: an attempt is in flight."""
@@ -80,7 +78,7 @@ class BlockedPop:
         """An attempt has found all keys empty."""
         self._refusal = b""
         """The reply, once it is clear that this pop must take nothing."""
-        self._taken: Taken | None = None
+        self._taken: queues.Element | None = None
         """By the current attempt, which may still fail."""
         self._reply = b""
         """With the element, between its removal and `hand_over`."""
@@ -96,7 +94,8 @@ class BlockedPop:
             self._finish(self._refusal)
         elif ready:
             self._server.pops_in_flight += 1
-            IsolatedRun(connection, self._keys, self._take, self._on_attempt).start()
+            call = self._call.fork()
+            call.run(atomically(call, self._keys, self._take), self._on_attempt)
         else:
             self._look_later(LOOK_AGAIN_MS)
 
@@ -110,7 +109,13 @@ class BlockedPop:
             self._finish(reply)
         else:
             assert self._taken is not None, "the reply has an element"
-            PutBack(self._connection, self._taken, self._on_put_back).start()
+            call = self._call.fork()
+            call.account = EVERYTHING  # The user may have lost its rights since the pop.
+            call.run(queues.put_back(call, self._taken), self._on_put_back)
+
+    def wake(self) -> None:
+        if self._next_look is not None:
+            self._look_later(0)
 
     def _may_deliver(self) -> bool:
         connection = self._connection
@@ -129,27 +134,25 @@ class BlockedPop:
             self._refusal = self._null
         return not self._refusal
 
-    def _take(self, snapshot: SnapshotStore) -> bytes:
+    async def _take(self, call: Call) -> bytes:
         """Remove an element of the first key that has one, and give the reply. Empty: all keys are empty."""
+        assert call.workspace is not None, "this is the body of a transaction"
         self._taken = None
         for name, key in zip(self._names, self._keys, strict=True):
-            found: list[GetResult | Failure] = []
-            snapshot.get(GetRequest(*key), of_type(self._kind, found.append))
-            if isinstance(found[0], Failure):
-                return replies.failure(found[0])
-            collection = found[0].collection
-            if collection is None or not collection.cells:
+            element = await queues.peek(call, key, self._kind, self._last)
+            if element is None:
                 continue
             if not self._may_take():
                 return self._refusal
-            if snapshot.changes_other_than(key):
+            if call.workspace.has_written_other_than(key):
                 return _AGAIN
-            cell, self._taken, parts = self._choose(name, collection, self._pending.resp3)
-            snapshot.put(removal(name, [cell]), lambda _: None)
-            return replies.array([replies.bulk(name), *parts])
+            await queues.take(call, element)
+            self._taken = element
+            score = [] if self._kind == LIST else [replies.double(element.score, call.resp3)]
+            return replies.array([replies.bulk(name), replies.bulk(element.value), *score])
         return b""
 
-    def _on_attempt(self, reply: bytes | Failure | None) -> None:
+    def _on_attempt(self, reply: bytes | Failure) -> None:
         if isinstance(reply, bytes) and self._taken is not None:
             self._reply = reply
             self._pending.hold(len(reply))
@@ -168,7 +171,14 @@ class BlockedPop:
         else:
             self._wait()
 
-    def _on_put_back(self) -> None:
+    def _on_put_back(self, failure: Failure | None) -> None:
+        if failure is not None and self._taken is not None:
+            log.error(
+                "could not put back an element of %r that was taken for the client at %s: %s",
+                b":".join(self._taken.key)[:128].decode(errors="backslashreplace"),
+                self._connection.address,
+                failure.message,
+            )
         self._end_attempt()
         self._finish(self._refusal)
 
@@ -192,8 +202,8 @@ class BlockedPop:
             connection.close_after_replies()
         self._pending.fill(reply)
         following = next(iter(connection.blocked.values()), None)
-        if following is not None and following._next_look is not None:
-            following._look_later(0)
+        if following is not None:
+            following.wake()
 
     def _look_later(self, delay_ms: float) -> None:
         """Replaces an earlier timer."""
@@ -201,40 +211,19 @@ class BlockedPop:
         self._server.scheduler.call_later(delay_ms, lambda: self.look() if self._next_look is token else None)
 
 
-def _element(last: bool) -> Choose:
-    def choose(name: bytes, collection: Collection, resp3: bool) -> tuple[bytes, Taken, list[bytes]]:
-        cell = collection.cells[-1 if last else 0]
-        assert isinstance(cell.value, bytes), "elements are assigned"
-        undo = [b"RPUSH" if last else b"LPUSH", name, cell.value]
-        return cell.name, Taken(name, LIST, cell.value, undo, collection.expiry_ms), [replies.bulk(cell.value)]
-
-    return choose
-
-
-def _member(last: bool) -> Choose:
-    def choose(name: bytes, collection: Collection, resp3: bool) -> tuple[bytes, Taken, list[bytes]]:
-        entries = SortedSet(collection.cells).entries()
-        score, member = max(entries) if last else min(entries)
-        undo = [b"ZADD", name, b"NX", replies.number_text(score), member]
-        taken = Taken(name, SORTED_SET, member, undo, collection.expiry_ms)
-        return SORTED_SET + member, taken, [replies.bulk(member), replies.double(score, resp3)]
-
-    return choose
-
-
-def _blocking(name: str, kind: bytes, choose: Choose, which: str) -> Command:
+def _blocking(name: str, kind: bytes, last: bool, which: str) -> Command:
     """The command, key [key …] and timeout"""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         keys = [split_name(key) for key in arguments[1:-1]]
-        refuse_other_buckets(connection.store, keys, f"{name.upper()} needs", _WHY)
+        require_no_conflicts(connection.store, keys, f"{name.upper()} needs", _WHY)
         try:
             timeout_s = float(arguments[-1])
         except ValueError:
             timeout_s = -1.0
         if not isfinite(timeout_s) or timeout_s < 0:
             raise CallerError("timeout is not a float or negative: it is in seconds, and 0 is for ever")
-        BlockedPop(connection, command, arguments, kind, choose, min(timeout_s, _TIMEOUT_S_MAX)).look()
+        BlockedPop(connection, command, arguments, kind, last, min(timeout_s, _TIMEOUT_S_MAX)).look()
 
     flags = (*WRITE, "noscript", "blocking", NOT_IN_TRANSACTIONS)
     summary = f"Take the {which}, and wait for one if there is none"
@@ -244,8 +233,8 @@ def _blocking(name: str, kind: bytes, choose: Choose, which: str) -> Command:
 
 
 COMMANDS = [
-    _blocking("blpop", LIST, _element(last=False), "first element of a list"),
-    _blocking("brpop", LIST, _element(last=True), "last element of a list"),
-    _blocking("bzpopmin", SORTED_SET, _member(last=False), "member with the lowest score"),
-    _blocking("bzpopmax", SORTED_SET, _member(last=True), "member with the highest score"),
+    _blocking("blpop", LIST, False, "first element of a list"),
+    _blocking("brpop", LIST, True, "last element of a list"),
+    _blocking("bzpopmin", SORTED_SET, False, "member with the lowest score"),
+    _blocking("bzpopmax", SORTED_SET, True, "member with the highest score"),
 ]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.topology import View, node_id
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import slot_of_name

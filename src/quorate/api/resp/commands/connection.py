@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorate.api.logins import FREE_FAILURES, Login, Outcome
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.core.errors import CallerError
 from quorate.core.limits import CLIENT_NAME_BYTES_MAX
 from quorate.core.store import Failure
@@ -169,7 +169,7 @@ def _checked_name(name: bytes) -> bytes:
 
 
 def ping(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.reply(b"+PONG\r\n" if len(arguments) == 1 else replies.bulk(arguments[1]))
+    connection.reply(replies.PONG if len(arguments) == 1 else replies.bulk(arguments[1]))
 
 
 def echo(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -192,7 +192,7 @@ def select(connection: RespConnection, arguments: list[bytes]) -> None:
 def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.resp3 = False
     connection.name = b""
-    connection.isolation.watched = {}
+    connection.watched = {}
     connection.set_unordered(False)
     connection.end_subscriptions()
     connection.log_in(connection.server.logins.initial)

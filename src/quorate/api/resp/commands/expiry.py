@@ -1,57 +1,73 @@
-"""EXPIRE and its kin, PERSIST, GETEX: they change when a value expires, and never the value.
-
-If there are siblings, all of them change. A value that is put meanwhile stands, with the lifetime that it was put with.
-A lifetime of nothing or less deletes the value, as in Redis. The conditions NX, XX, GT and LT need a bucket without
-conflicts, for they could not be kept against concurrent writers elsewhere.
-"""
+"""Commands on lifetimes: TTL, EXPIRE, PERSIST, GETEX and their variants."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Any, Final
 
-from quorate.api.arguments import Convert, integer
+from quorate.api.arguments import Convert, integer, integer_option
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, WRITE, Handler, on_key
-from quorate.api.resp.commands.options import flag, parse_options
-from quorate.api.resp.commands.strings import LIFETIME_OPTIONS, UNIX_MS_MAX, delete, ttl_ms_of
-from quorate.api.resp.commands.typed import WRONG_TYPE
-from quorate.api.resp.commands.values import bulk_of, get, one_of
-from quorate.api.resp.isolation import check_serialised
-from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.call import Call, DataCommand, on_key
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.options import flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
-from quorate.core.store import Failure, LifetimeRequest, LifetimeResult
+from quorate.data.lifetimes import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
+from quorate.data.types import expiry, strings
 
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
+_GROUP: Final = "generic"
+_ABSENT: Final = -2
+_FOR_EVER: Final = -1
+_UNIX_MS_MAX: Final = 1 << 46
+"""Year 4199: a later expiry is a mistake in the unit."""
+_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-_TTL_MS_MAX: Final = TTL_S_MAX * 1000
-
-
-def _expire(unit_ms: int, absolute: bool) -> Handler:
-    """EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT."""
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        bucket, key = split_name(arguments[1])
-        conditions = _conditions(connection, bucket, arguments[3:])
-        most = UNIX_MS_MAX if absolute else _TTL_MS_MAX
-        expiry_ms = unit_ms * integer(arguments[2], "the lifetime", -most // unit_ms, most // unit_ms)
-        now_ms = connection.server.clock.wall_ms()
-        expiry_ms = min(expiry_ms if absolute else now_ms + expiry_ms, now_ms + _TTL_MS_MAX)
-        pending = connection.pending_reply()
-        if expiry_ms > now_ms or conditions:
-            # An end that has passed already is one as well.
-            _change(pending, LifetimeRequest(bucket, key, max(1, expiry_ms), conditions=conditions))
-        else:
-            delete(connection.store, bucket, key, lambda deleted: _answer(pending, deleted))
-
-    return handler
+LIFETIME_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"EX": integer_option("EX", 1, TTL_S_MAX),
+    b"PX": integer_option("PX", 1, TTL_MS_MAX),
+    b"EXAT": integer_option("EXAT", 1, _UNIX_MS_MAX // 1000),
+    b"PXAT": integer_option("PXAT", 1, _UNIX_MS_MAX),
+}
+_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**LIFETIME_OPTIONS, b"PERSIST": flag}
 
 
-def _conditions(connection: RespConnection, bucket: bytes, options: list[bytes]) -> int:
-    """On the present lifetime. Raises `CallerError`."""
+def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
+    """The ttl (`data.lifetimes`) that the options of SET or GETEX ask for."""
+    given = [name for name in (*LIFETIME_OPTIONS, b"KEEPTTL", b"PERSIST") if name in options]
+    if len(given) > 1:
+        raise CallerError(f"options {given[0].decode()} and {given[1].decode()} exclude each other")
+    if not given or given[0] not in LIFETIME_OPTIONS:
+        return NEVER if b"PERSIST" in options else BUCKET
+    amount_ms: int = options[given[0]] * (1000 if given[0].startswith(b"EX") else 1)
+    return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
+
+
+def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
+    """`shown(expiry_ms, now_ms)` is the reply for a key that expires."""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        expiry_ms = await expiry.get(call, split_name(arguments[1]))
+        if expiry_ms is None:
+            return replies.integer(_ABSENT)
+        return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
+
+    return run
+
+
+def _expire(unit_ms: int, absolute: bool) -> DataCommand:
+    most = (_UNIX_MS_MAX if absolute else TTL_MS_MAX) // unit_ms
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        key, conditions = split_name(arguments[1]), _conditions(arguments[3:])
+        expiry_ms = unit_ms * integer(arguments[2], "the lifetime", -most, most) + (0 if absolute else call.now_ms())
+        return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
+
+    return run
+
+
+def _conditions(options: list[bytes]) -> int:
     given = {option.upper() for option in options}
     unknown = given - _CONDITIONS.keys()
     if unknown:
@@ -60,58 +76,36 @@ def _conditions(connection: RespConnection, bucket: bytes, options: list[bytes])
         raise CallerError("NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in given and b"LT" in given:
         raise CallerError("GT and LT options at the same time are not compatible")
-    if given:
-        check_serialised(connection.store, bucket)
     return sum([_CONDITIONS[option] for option in given])
 
 
-def persist(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Answers 1 if there was a lifetime to take away."""
-    _change(connection.pending_reply(), LifetimeRequest(*split_name(arguments[1])))
+async def persist(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await expiry.persist(call, split_name(arguments[1])))
 
 
-def _change(pending: PendingReply, request: LifetimeRequest) -> None:
-    def on_changed(result: LifetimeResult) -> None:
-        expiries_ms = [sibling.expiry_ms for sibling in result.siblings]
-        if result.collection is not None:
-            expiries_ms.append(result.collection.expiry_ms)
-        changed = any(request.expiry_ms or expiry_ms for expiry_ms in expiries_ms)
-        pending.fill(replies.integer(int(changed and result.done)))
-
-    pending.connection.store.change_lifetime(request, pending.unless_failed(on_changed))
+async def getex(call: Call, arguments: list[bytes]) -> bytes:
+    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
+    now_ms = call.now_ms()
+    ttl_ms, key = ttl_of(parse_options(arguments, 2, _GETEX_OPTIONS), now_ms), split_name(arguments[1])
+    if ttl_ms == BUCKET:
+        return replies.optional(await strings.get(call, key), call.resp3)
+    return replies.optional(await expiry.get_and_change(call, key, expiry_after(ttl_ms, now_ms)), call.resp3)
 
 
-def _answer(pending: PendingReply, deleted: int | Failure) -> None:
-    pending.fill(replies.failure(deleted) if isinstance(deleted, Failure) else replies.integer(deleted))
-
-
-def getex(connection: RespConnection, arguments: list[bytes]) -> None:
-    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]: the value, which lives for so long from now on."""
-    ttl_ms = ttl_ms_of(connection, parse_options(arguments, 2, _GETEX_OPTIONS))
-    if ttl_ms < 0:
-        get(connection, arguments)
-        return
-    expiry_ms = connection.server.clock.wall_ms() + ttl_ms if ttl_ms else 0
-    request = LifetimeRequest(*split_name(arguments[1]), expiry_ms, strings_only=True)
-    store, pending = connection.store, connection.pending_reply()
-
-    def on_changed(result: LifetimeResult) -> None:
-        if result.collection is not None:
-            pending.fill(replies.failure(WRONG_TYPE))
-        else:
-            pending.fill(bulk_of(one_of(store, result.siblings), pending.resp3))
-
-    store.change_lifetime(request, pending.unless_failed(on_changed))
-
-
-_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
-_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**LIFETIME_OPTIONS, b"PERSIST": flag}
+_ttl: Final = _lifetime(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
+_pttl: Final = _lifetime(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
+_expiretime: Final = _lifetime(lambda expiry_ms, _: expiry_ms // 1000)
+_pexpiretime: Final = _lifetime(lambda expiry_ms, _: expiry_ms)
 
 COMMANDS = [
-    on_key("expire", _expire(1000, absolute=False), 3, 5, "Give a value a lifetime in seconds", WRITE, "generic"),
-    on_key("pexpire", _expire(1, absolute=False), 3, 5, "Give a value a lifetime in milliseconds", WRITE, "generic"),
-    on_key("expireat", _expire(1000, absolute=True), 3, 5, "Let a value expire at a Unix second", WRITE, "generic"),
-    on_key("pexpireat", _expire(1, absolute=True), 3, 5, "Let a value expire at a Unix millisecond", WRITE, "generic"),
-    on_key("persist", persist, 2, 2, "Let a value live for ever", WRITE, "generic"),
+    on_key("ttl", _ttl, 2, 2, "Seconds until the value expires", READ, _GROUP),
+    on_key("pttl", _pttl, 2, 2, "Milliseconds until the value expires", READ, _GROUP),
+    on_key("expiretime", _expiretime, 2, 2, "Unix seconds at which the value expires", READ, _GROUP),
+    on_key("pexpiretime", _pexpiretime, 2, 2, "Unix milliseconds at which the value expires", READ, _GROUP),
+    on_key("expire", _expire(1000, absolute=False), 3, 5, "Give a value a lifetime in seconds", WRITE, _GROUP),
+    on_key("pexpire", _expire(1, absolute=False), 3, 5, "Give a value a lifetime in milliseconds", WRITE, _GROUP),
+    on_key("expireat", _expire(1000, absolute=True), 3, 5, "Let a value expire at a Unix second", WRITE, _GROUP),
+    on_key("pexpireat", _expire(1, absolute=True), 3, 5, "Let a value expire at a Unix millisecond", WRITE, _GROUP),
+    on_key("persist", persist, 2, 2, "Let a value live for ever", WRITE, _GROUP),
     on_key("getex", getex, 2, ANY_NUMBER, "The value of a key, whose lifetime is changed", WRITE, "string"),
 ]

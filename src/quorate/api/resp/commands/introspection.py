@@ -11,12 +11,12 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.refused import REASONS
-from quorate.api.resp.glob import compile_glob, matches
 from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
+from quorate.data.glob import compile_glob, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -153,8 +153,7 @@ def _config_matches(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes
 
 
 def time(connection: RespConnection, arguments: list[bytes]) -> None:
-    now_ms = connection.server.clock.wall_ms()
-    connection.reply(replies.encode([str(now_ms // 1000), str(now_ms % 1000 * 1000)], connection.resp3))
+    connection.reply(replies.time(connection.server.clock.wall_ms()))
 
 
 COMMANDS = [

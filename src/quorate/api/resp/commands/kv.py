@@ -24,12 +24,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.api.arguments import Convert, condition_of_context, content_type, integer_option, operation_id
+from quorate.api.arguments import Convert, content_type, integer_option, operation_id
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.commands.command import ANY_NUMBER, READ, WRITE, on_key
-from quorate.api.resp.commands.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
+from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
 from quorate.api.resp.pending_replies import PendingReply
-from quorate.api.typed_values import is_typed, siblings_of, typed_put
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
@@ -38,6 +37,8 @@ from quorate.core.keyspace import split_name
 from quorate.core.limits import REPLICAS_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.data.keys import condition_of_context
+from quorate.data.typed_values import is_typed, siblings_of, typed_put
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -119,7 +120,8 @@ def _answered_in_first_form(connection: RespConnection, request: GetRequest, lim
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = split_name(arguments[1])
     value = arguments[2]
-    check_value(connection, value)
+    if len(value) > connection.server.value_bytes_max:
+        connection.server.database.check_value(value)
     if len(arguments) == 3:
         request = PutRequest(bucket, key, value)
     else:
@@ -175,13 +177,6 @@ def put(connection: RespConnection, request: PutRequest) -> None:
     connection.store.put(request, pending.on_result)
 
 
-def check_value(connection: RespConnection, value: bytes) -> None:
-    """Refuse a value above the limit; the connection stays usable."""
-    value_bytes_max = connection.server.value_bytes_max
-    if len(value) > value_bytes_max:
-        raise CallerError(f"a value has at most {value_bytes_max} bytes; this one has {len(value)}")
-
-
 def _condition(connection: RespConnection, bucket: bytes, options: Mapping[bytes, Any]) -> tuple[int, Context | None]:
     """The condition of a write, and the context that it or CTX has given. Raises `CallerError`."""
     text: bytes | None = options.get(b"IF")
@@ -217,8 +212,8 @@ _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, b"TTL": _ttl_ms, b"TYPE": content_type}
 
 COMMANDS = [
-    on_key("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),
-    on_key(
+    direct("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),
+    direct(
         "kv.put",
         kv_put,
         3,
@@ -227,5 +222,5 @@ COMMANDS = [
         WRITE,
         "kv",
     ),
-    on_key("kv.del", kv_del, 2, ANY_NUMBER, "Delete what is there, or what the context has seen", WRITE, "kv"),
+    direct("kv.del", kv_del, 2, ANY_NUMBER, "Delete what is there, or what the context has seen", WRITE, "kv"),
 ]

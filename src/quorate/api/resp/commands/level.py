@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from quorate.api.resp.commands.command import ADMIN, Command
+from quorate.api.resp.command import ADMIN, Command
 from quorate.core.errors import CallerError
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from quorate.api.resp.commands.command import ADMIN, Command
+from quorate.api.resp.command import ADMIN, Command
 from quorate.core.errors import CallerError
 from quorate.core.limits import MEMBERS_MAX
 from quorate.core.store import MembershipChange

@@ -12,12 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, Command, Handler
+from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
-from quorate.api.resp.commands.transactions import NOT_IN_TRANSACTIONS
-from quorate.api.resp.glob import compile_glob, matches
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
 from quorate.core.errors import CallerError
+from quorate.data.glob import compile_glob, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

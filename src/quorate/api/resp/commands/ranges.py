@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, READ, Command
+from quorate.api.resp.command import ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.kv import got
-from quorate.api.resp.commands.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.keyspace import canonical_name, check_tag, split_name
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.store import KeysPage, KeysRequest

@@ -44,17 +44,10 @@ _GROUPS: dict[str, str] = {
 }
 REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name in names.split()}
 
-_NAME_BYTES_SHOWN = 64
-
-
-def shown(name: bytes) -> str:
-    """A command's name as errors quote it."""
-    return name[:_NAME_BYTES_SHOWN].decode("latin-1")
-
 
 def refusal(name: bytes) -> bytes:
-    """The error reply to a command that there is not."""
+    """The error reply to an unknown command."""
     reason = REASONS.get(name.upper())
     if reason is None:
-        return replies.error("ERR", f"unknown command '{shown(name)}'; COMMAND LIST shows what there is")
-    return replies.error("ERR", f"'{shown(name)}' is not supported: {reason}")
+        return replies.error("ERR", f"unknown command '{replies.shown(name)}'; COMMAND LIST shows what there is")
+    return replies.error("ERR", f"'{replies.shown(name)}' is not supported: {reason}")

@@ -48,8 +48,11 @@ def members(entries: Sequence[Entry], with_scores: bool, resp3: bool) -> bytes:
     """The reply with these members. RESP2 has the scores between them, RESP3 an array for each."""
     if not with_scores:
         return replies.array([replies.bulk(member) for _, member in entries])
-    if resp3:
-        return pairs(entries, resp3)
+    return pairs(entries, resp3) if resp3 else flat(entries, resp3)
+
+
+def flat(entries: Sequence[Entry], resp3: bool) -> bytes:
+    """One array, in which each member is followed by its score."""
     return replies.array([part for number, member in entries for part in _pair(number, member, resp3)])
 
 

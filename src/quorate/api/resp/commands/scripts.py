@@ -1,7 +1,6 @@
-"""EVAL, EVALSHA and SCRIPT: Lua scripts on keys of buckets without conflicts.
+"""EVAL, EVALSHA and SCRIPT: Lua scripts on keys of `conflicts=none` buckets.
 
-`isolation` says what a script promises: all that it does to one key is one write. It may run several times, and only
-the last run counts.
+A script is the body of a transaction (`data.transactions`). It may run several times, and only the last run counts.
 """
 
 from __future__ import annotations
@@ -10,13 +9,15 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.arguments import integer
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ANY_NUMBER, READ, WRITE, Command, Handler
-from quorate.api.resp.isolation import IsolatedRun, answering, refuse_other_buckets
-from quorate.api.resp.key_snapshots import SnapshotStore
+from quorate.api.resp.call import Call, DataCommand, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.scripting.calls import call_command
 from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.limits import COMMAND_ARGUMENTS_MAX
+from quorate.data.keys import require_no_conflicts
+from quorate.data.transactions.runner import INTERLEAVED, atomically
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -25,45 +26,36 @@ _GROUP: Final = "scripting"
 _MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
 
 
-def _evaluate(by_digest: bool, read_only: bool) -> Handler:
-    """EVAL script numkeys [key …] [argument …], and its kin."""
+def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
+    """EVAL script numkeys [key …] [argument …], and its variants."""
 
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        scripts = connection.server.isolated.scripts
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        scripts = call.connection.server.scripts
         count = integer(arguments[2], "the number of keys", 0, COMMAND_ARGUMENTS_MAX)
         if count > len(arguments) - 3:
             raise CallerError("Number of keys can't be greater than number of args")
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
         keys = [split_name(name) for name in names]
-        refuse_other_buckets(connection.store, keys, "scripts need")
-        if by_digest:
-            digest = arguments[1].lower()
-            body = scripts.body_of(digest)
-            if body is None:
-                connection.reply(_MISSING)
-                return
-        else:
-            body = arguments[1]
-            digest = _load(connection, body)
-        scratch = connection.server.scratch(connection)
-        scratch.resp3 = False
-        null = replies.null(connection.resp3)
+        require_no_conflicts(call.store, keys, "scripts need", INTERLEAVED)
+        digest = arguments[1].lower() if by_digest else _load(call.connection, arguments[1])
+        source = scripts.body_of(digest) if by_digest else arguments[1]
+        if source is None:
+            return _MISSING
+        null = replies.null(call.resp3)
 
-        def run(snapshot: SnapshotStore) -> bytes:
-            scratch.store = snapshot  # type: ignore[assignment]
-            return scripts.run(digest, body, names, others, scratch, read_only, null)
+        async def body(call: Call) -> bytes:
+            inside = call.fork()
+            inside.resp3 = False
+            return scripts.run(digest, source, names, others, lambda one: call_command(inside, one, read_only), null)
 
-        if connection.isolation.scratch:  # In a transaction, which has the snapshot already.
-            connection.reply(run(connection.store))  # type: ignore[arg-type]
-            return
-        IsolatedRun(connection, keys, run, answering(connection.pending_reply())).start()
+        return await atomically(call, keys, body)
 
-    return handler
+    return run
 
 
 def _load(connection: RespConnection, body: bytes) -> bytes:
     """Keep a script, here and at the other nodes."""
-    digest, new = connection.server.isolated.scripts.add(body)
+    digest, new = connection.server.scripts.add(body)
     if new:
         connection.server.store.publish(CHANNEL, body, True)
     return digest
@@ -72,7 +64,7 @@ def _load(connection: RespConnection, body: bytes) -> bytes:
 def _script(connection: RespConnection, arguments: list[bytes]) -> None:
     """SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL"""
     action, rest = arguments[1].upper(), arguments[2:]
-    scripts = connection.server.isolated.scripts
+    scripts = connection.server.scripts
     if action == b"LOAD" and len(rest) == 1:
         connection.reply(replies.bulk(_load(connection, rest[0])))
     elif action == b"EXISTS" and rest:
@@ -87,9 +79,9 @@ def _script(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _evaluating(name: str, summary: str, read_only: bool) -> Command:
-    flags = (*(READ if read_only else WRITE), "noscript", "movablekeys")
-    handler = _evaluate("sha" in name, read_only)
-    return Command(name, handler, 3, ANY_NUMBER, summary, flags, 3, 3, 1, _GROUP, count_at=2)
+    flags = (*(READ if read_only else WRITE), "noscript")
+    run = _evaluate("sha" in name, read_only)
+    return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
 COMMANDS = [

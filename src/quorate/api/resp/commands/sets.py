@@ -1,148 +1,84 @@
-"""Sets. Each member merges by itself: if one client adds it while another removes it, it stays.
-
-SMOVE adds the member to the new set before it removes it from the old one, so it is never missing.
-"""
+"""Commands on sets."""
 
 from __future__ import annotations
 
-from collections.abc import Set
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.cell_scans import scan_cells
-from quorate.api.resp.commands.command import ANY_NUMBER, READ, WRITE, Command, on_key
-from quorate.api.resp.commands.exact import read_before_write
-from quorate.api.resp.commands.random_cells import count_wanted, random_name, random_names
-from quorate.api.resp.commands.typed import (
-    change_cells,
-    count_added,
-    count_of,
-    count_removed,
-    of_type,
-    read_cells,
-    size_of,
-)
-from quorate.api.resp.commands.whole_collections import Taking
-from quorate.core.cells import SET, cells_of, values
-from quorate.core.changes import ASSIGN, REMOVE, Change
+from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
+from quorate.core.cells import SET
 from quorate.core.keyspace import split_name
-from quorate.core.limits import CELLS_MAX
-from quorate.core.record import Cells
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.data.types import cells, sets
 
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
+_GROUP: Final = "set"
 
 
-def sadd(connection: RespConnection, arguments: list[bytes]) -> None:
-    change_cells(connection, arguments[1], [Change(ASSIGN, SET + member) for member in arguments[2:]], count_added)
+async def sadd(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await sets.add(call, split_name(arguments[1]), arguments[2:]))
 
 
-def srem(connection: RespConnection, arguments: list[bytes]) -> None:
-    change_cells(connection, arguments[1], [Change(REMOVE, SET + member) for member in arguments[2:]], count_removed)
+async def srem(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await sets.remove(call, split_name(arguments[1]), arguments[2:]))
 
 
-def smembers(connection: RespConnection, arguments: list[bytes]) -> None:
-    resp3 = connection.resp3
-    read_cells(
-        connection,
-        arguments[1],
-        SET,
-        lambda cells: replies.members([replies.bulk(member) for member, _ in values(cells)], resp3),
-    )
+async def smembers(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.members(map(replies.bulk, await sets.members(call, split_name(arguments[1]))), call.resp3)
 
 
-def scard(connection: RespConnection, arguments: list[bytes]) -> None:
-    read_cells(connection, arguments[1], SET, lambda cells: replies.integer(count_of(cells)))
+async def smismember(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.array(map(replies.integer, await cells.contains(call, split_name(arguments[1]), SET, arguments[2:])))
 
 
-def sismember(connection: RespConnection, arguments: list[bytes]) -> None:
-    member = SET + arguments[2]
-    read_cells(connection, arguments[1], SET, lambda cells: replies.integer(bool(cells_of(cells, member))))
-
-
-def smismember(connection: RespConnection, arguments: list[bytes]) -> None:
-    members = [SET + member for member in arguments[2:]]
-    read_cells(
-        connection,
-        arguments[1],
-        SET,
-        lambda cells: replies.array([replies.integer(bool(cells_of(cells, member))) for member in members]),
-    )
-
-
-def srandmember(connection: RespConnection, arguments: list[bytes]) -> None:
-    """SRANDMEMBER key [count]"""
-    resp3 = connection.resp3
-    count = count_wanted(arguments)
-
-    def tell(cells: Cells) -> bytes:
-        if count is None:
-            return replies.bulk(random_name(cells)[1:]) if cells else replies.null(resp3)
-        return replies.array([replies.bulk(name[1:]) for name in random_names(cells, count)])
-
-    read_cells(connection, arguments[1], SET, tell)
-
-
-def spop(connection: RespConnection, arguments: list[bytes]) -> None:
+async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
-    count = count_wanted(arguments, least=0)
-    pending = connection.pending_reply()
-
-    def choose(cells: Cells, taken: Set[bytes]) -> list[bytes]:
-        free = tuple([cell for cell in cells if cell.name not in taken]) if taken else cells
-        return random_names(free, 1 if count is None else min(count, CELLS_MAX))
-
-    def answer(names: list[bytes]) -> None:
-        if count is not None:
-            pending.fill(replies.members([replies.bulk(name[1:]) for name in names], pending.resp3))
-        else:
-            pending.fill(replies.bulk(names[0][1:]) if names else replies.null(pending.resp3))
-
-    Taking(pending, arguments[1], SET, choose, answer)
+    count = count_of(arguments, 0)
+    taken = await sets.pop(call, split_name(arguments[1]), 1 if count is None else count)
+    if count is None:
+        return replies.optional(taken[0] if taken else None, call.resp3)
+    return replies.members(map(replies.bulk, taken), call.resp3)
 
 
-def smove(connection: RespConnection, arguments: list[bytes]) -> None:
-    """SMOVE source destination member"""
-    source, target, name = split_name(arguments[1]), split_name(arguments[2]), SET + arguments[3]
-    store = connection.store
-    pending = connection.pending_reply()
-    added = PutRequest(*target, changes=(Change(ASSIGN, name),))
-    removed = PutRequest(*source, changes=(Change(REMOVE, name),))
-    size = size_of(added.changes)
-
-    def on_source(result: GetResult) -> None:
-        if result.collection is None:
-            pending.fill(replies.integer(0))
-        elif cells_of(result.collection.cells, name) and source != target:
-            pending.hold(size)
-            store.put(added, pending.unless_failed(lambda _: store.put(removed, on_removed)))
-        else:
-            there = bool(cells_of(result.collection.cells, name))
-            request = read_before_write(store, *target)
-            store.get(request, of_type(SET, pending.unless_failed(lambda _: pending.fill(replies.integer(there)))))
-
-    def on_removed(result: PutResult | Failure) -> None:
-        if isinstance(result, Failure):
-            message = f"the member was added, but may still be in the old set; repeat the command: {result.message}"
-            pending.fill(replies.failure(Failure("unknown", message, result.missing)))
-        else:
-            pending.fill(replies.integer(1))
-
-    store.get(read_before_write(store, *source), of_type(SET, pending.unless_failed(on_source)))
+async def smove(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await sets.move(call, split_name(arguments[1]), split_name(arguments[2]), arguments[3]))
 
 
-_sscan: Final = scan_cells(SET, lambda member, _: replies.bulk(member), 1)
+def _combining(combine: sets.Combine) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        found = await sets.combined(call, [split_name(name) for name in arguments[1:]], combine)
+        return replies.members(map(replies.bulk, found), call.resp3)
+
+    return run
+
+
+def _storing(combine: sets.Combine) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        target, *keys = [split_name(name) for name in arguments[1:]]
+        return replies.integer(await sets.store_combined(call, target, keys, combine))
+
+    return run
+
+
+_ANY: Final = ANY_NUMBER
+_sintercard: Final = counting_common(SET)
 
 COMMANDS = [
-    on_key("sadd", sadd, 3, ANY_NUMBER, "Add members to a set", WRITE, "set"),
-    on_key("srem", srem, 3, ANY_NUMBER, "Remove members of a set", WRITE, "set"),
-    on_key("smembers", smembers, 2, 2, "All members of a set", READ, "set"),
-    on_key("scard", scard, 2, 2, "How many members a set has", READ, "set"),
-    on_key("sismember", sismember, 3, 3, "Whether a set has a member", READ, "set"),
-    on_key("smismember", smismember, 3, ANY_NUMBER, "Which of these members a set has", READ, "set"),
-    on_key("srandmember", srandmember, 2, ANY_NUMBER, "Random members of a set", READ, "set"),
-    on_key("spop", spop, 2, ANY_NUMBER, "Remove random members of a set and answer them", WRITE, "set"),
-    Command("smove", smove, 4, 4, "Move a member to another set", WRITE, 1, 2, 1, "set"),
-    on_key("sscan", _sscan, 3, ANY_NUMBER, "A page of a set's members", READ, "set"),
+    on_key("sadd", sadd, 3, _ANY, "Add members to a set", WRITE, _GROUP),
+    on_key("srem", srem, 3, _ANY, "Remove members of a set", WRITE, _GROUP),
+    on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
+    on_key("scard", counting(SET), 2, 2, "How many members a set has", READ, _GROUP),
+    on_key("sismember", containing(SET), 3, 3, "Whether a set has a member", READ, _GROUP),
+    on_key("smismember", smismember, 3, _ANY, "Which of these members a set has", READ, _GROUP),
+    on_key("srandmember", sampling(SET), 2, _ANY, "Random members of a set", READ, _GROUP),
+    on_key("spop", spop, 2, _ANY, "Remove random members of a set and answer them", WRITE, _GROUP),
+    on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
+    on_key("sscan", scanning(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
+    on_keys("sinter", _combining(sets.intersection), 2, _ANY, "What all these sets have", READ, _GROUP),
+    on_keys("sunion", _combining(sets.union), 2, _ANY, "What any of these sets has", READ, _GROUP),
+    on_keys("sdiff", _combining(sets.difference), 2, _ANY, "What only the first of these sets has", READ, _GROUP),
+    on_keys("sinterstore", _storing(sets.intersection), 3, _ANY, "Store what all these sets have", WRITE, _GROUP),
+    on_keys("sunionstore", _storing(sets.union), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
+    on_keys("sdiffstore", _storing(sets.difference), 3, _ANY, "Store what only the first set has", WRITE, _GROUP),
+    on_keys("sintercard", _sintercard, 3, _ANY, "How many members all these sets have", READ, _GROUP, (2, 2, 1), 1),
 ]

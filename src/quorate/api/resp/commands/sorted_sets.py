@@ -1,52 +1,33 @@
-"""Sorted sets: single members, and how many there are. `sorted_ranges.py` has the ranges.
-
-Each member merges by itself. What clients add to a score with ZINCRBY at the same time is added up, in every part of a
-partition; of two scores that are assigned, the later one stays. The conditions of ZADD are met as far as the
-coordinator can know: two clients may both be told that they have added a member.
-"""
+"""Commands on single members of sorted sets, and pops. `sorted_ranges` and `sorted_algebra` have the others."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from quorate.api.arguments import Convert, integer, integer_option
 from quorate.api.resp import replies
-from quorate.api.resp.commands.cell_scans import scan_cells
-from quorate.api.resp.commands.command import ANY_NUMBER, READ, WRITE, Handler, on_key
-from quorate.api.resp.commands.random_cells import count_wanted, random_name, random_names
-from quorate.api.resp.commands.scores import members, name_place, score, score_place
-from quorate.api.resp.commands.typed import change_cells, count_of, count_removed, read_cells
-from quorate.core.cells import SORTED_SET, score_in, score_of
-from quorate.core.changes import (
-    ADD,
-    ADDED,
-    ASSIGN,
-    CHANGED,
-    IF_ABSENT,
-    IF_GREATER,
-    IF_LESS,
-    IF_PRESENT,
-    REMOVE,
-    Change,
-    Outcomes,
-)
+from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.commands import scores
+from quorate.api.resp.commands.collections import counting, sampling, scanning
+from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
+from quorate.core.cells import SORTED_SET
+from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
-from quorate.core.record_types import Cells, CellValue
-from quorate.core.sorted_sets import SortedSet
+from quorate.core.keyspace import split_name
+from quorate.data.types import sorted_sets
 
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-
+_GROUP: Final = "sorted-set"
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
-_COUNT_MAX: Final = (1 << 63) - 1
+_COUNT_OPTION: Final[dict[bytes, Convert]] = {b"COUNT": integer_option("COUNT", 1, INTEGER_MAX)}
 
 
-def zadd(connection: RespConnection, arguments: list[bytes]) -> None:
+async def zadd(call: Call, arguments: list[bytes]) -> bytes:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"""
-    conditions, flags, at = 0, set(), 2
+    conditions, options, at = 0, set(), 2
     while at < len(arguments) and (option := arguments[at].upper()) in (*_CONDITIONS, b"CH", b"INCR"):
         conditions |= _CONDITIONS.get(option, 0)
-        flags.add(option)
+        options.add(option)
         at += 1
     given = arguments[at:]
     if not given or len(given) % 2:
@@ -55,144 +36,99 @@ def zadd(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError("NX excludes XX, GT and LT")
     if conditions & IF_GREATER and conditions & IF_LESS:
         raise CallerError("GT and LT exclude each other")
-    adding = b"INCR" in flags
-    if adding and len(given) > 2:
-        raise CallerError("INCR option supports a single increment-element pair")
-    action = ADD if adding else ASSIGN
-    changes = [
-        Change(action, SORTED_SET + member, score_of(score(number)), conditions)
-        for number, member in zip(given[::2], given[1::2], strict=True)
-    ]
-    counted = (ADDED, CHANGED) if b"CH" in flags else (ADDED,)
-    tell = _told_score(connection.resp3) if adding else _told_count(counted)
-    change_cells(connection, arguments[1], changes, tell)
+    key = split_name(arguments[1])
+    if b"INCR" in options:
+        if len(given) > 2:
+            raise CallerError("INCR option supports a single increment-element pair")
+        return _score(await sorted_sets.add(call, key, given[1], scores.score(given[0]), conditions), call.resp3)
+    entries = list(zip(map(scores.score, given[::2]), given[1::2], strict=True))
+    added, changed = await sorted_sets.assign(call, key, entries, conditions)
+    return replies.integer(added + changed if b"CH" in options else added)
 
 
-def _told_score(resp3: bool) -> Callable[[Outcomes], bytes]:
-    def tell(outcomes: Outcomes) -> bytes:
-        (outcome,) = outcomes
-        return replies.null(resp3) if outcome is None else replies.double(score_in(outcome), resp3)
-
-    return tell
+async def zincrby(call: Call, arguments: list[bytes]) -> bytes:
+    amount = scores.score(arguments[2])
+    return _score(await sorted_sets.add(call, split_name(arguments[1]), arguments[3], amount), call.resp3)
 
 
-def _told_count(counted: tuple[int, ...]) -> Callable[[Outcomes], bytes]:
-    return lambda outcomes: replies.integer(sum([outcome in counted for outcome in outcomes]))
+async def zrem(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await sorted_sets.remove(call, split_name(arguments[1]), arguments[2:]))
 
 
-def zincrby(connection: RespConnection, arguments: list[bytes]) -> None:
-    change = Change(ADD, SORTED_SET + arguments[3], score_of(score(arguments[2])))
-    change_cells(connection, arguments[1], [change], _told_score(connection.resp3))
+async def zscore(call: Call, arguments: list[bytes]) -> bytes:
+    (score,) = await sorted_sets.scores(call, split_name(arguments[1]), arguments[2:])
+    return _score(score, call.resp3)
 
 
-def zrem(connection: RespConnection, arguments: list[bytes]) -> None:
-    changes = [Change(REMOVE, SORTED_SET + member) for member in arguments[2:]]
-    change_cells(connection, arguments[1], changes, count_removed)
+async def zmscore(call: Call, arguments: list[bytes]) -> bytes:
+    found = await sorted_sets.scores(call, split_name(arguments[1]), arguments[2:])
+    return replies.array([_score(score, call.resp3) for score in found])
 
 
-def _encoded(number: float | None, resp3: bool) -> bytes:
-    return replies.null(resp3) if number is None else replies.double(number, resp3)
+def _score(score: float | None, resp3: bool) -> bytes:
+    return replies.null(resp3) if score is None else replies.double(score, resp3)
 
 
-def zscore(connection: RespConnection, arguments: list[bytes]) -> None:
-    resp3 = connection.resp3
-    read_cells(
-        connection, arguments[1], SORTED_SET, lambda cells: _encoded(SortedSet(cells).score(arguments[2]), resp3)
-    )
-
-
-def zmscore(connection: RespConnection, arguments: list[bytes]) -> None:
-    resp3 = connection.resp3
-
-    def tell(cells: Cells) -> bytes:
-        found = SortedSet(cells)
-        return replies.array([_encoded(found.score(member), resp3) for member in arguments[2:]])
-
-    read_cells(connection, arguments[1], SORTED_SET, tell)
-
-
-def zcard(connection: RespConnection, arguments: list[bytes]) -> None:
-    read_cells(connection, arguments[1], SORTED_SET, lambda cells: replies.integer(count_of(cells)))
-
-
-def zcount(connection: RespConnection, arguments: list[bytes]) -> None:
-    name, recent = arguments[1], connection.server.sorted_sets
-    low, high = score_place(arguments[2], high=False), score_place(arguments[3], high=True)
-    read_cells(
-        connection,
-        name,
-        SORTED_SET,
-        lambda cells: replies.integer(len(recent.read(name, cells).between_scores(low, high))),
-    )
-
-
-def zlexcount(connection: RespConnection, arguments: list[bytes]) -> None:
-    low, high = name_place(arguments[2], high=False), name_place(arguments[3], high=True)
-    read_cells(
-        connection,
-        arguments[1],
-        SORTED_SET,
-        lambda cells: replies.integer(len(SortedSet(cells).between_names(low, high))),
-    )
-
-
-def _rank(reverse: bool) -> Handler:
+def _rank(reverse: bool) -> DataCommand:
     """ZRANK or ZREVRANK key member [WITHSCORE]"""
 
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        name, member = arguments[1:3]
-        resp3, recent = connection.resp3, connection.server.sorted_sets
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_score = len(arguments) == 4
         if with_score and arguments[3].upper() != b"WITHSCORE":
             raise CallerError("syntax error; after the member, only WITHSCORE may stand")
+        found = await sorted_sets.read(call, split_name(arguments[1]))
+        rank = found.rank(arguments[2])
+        if rank is None:
+            return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
+        place = replies.integer(len(found.ranked) - 1 - rank if reverse else rank)
+        return replies.array([place, _score(found.score(arguments[2]), call.resp3)]) if with_score else place
 
-        def tell(cells: Cells) -> bytes:
-            found = recent.read(name, cells)
-            number, rank = found.score(member), found.rank(member)
-            if number is None or rank is None:
-                return replies.null_array(resp3) if with_score else replies.null(resp3)
-            place = replies.integer(len(found.ranked) - 1 - rank if reverse else rank)
-            return replies.array([place, replies.double(number, resp3)]) if with_score else place
-
-        read_cells(connection, name, SORTED_SET, tell)
-
-    return handler
+    return run
 
 
-def zrandmember(connection: RespConnection, arguments: list[bytes]) -> None:
-    """ZRANDMEMBER key [count [WITHSCORES]]: with repetitions if the count is negative"""
-    resp3 = connection.resp3
-    with_scores = len(arguments) == 4 and arguments[3].upper() == b"WITHSCORES"
-    count = count_wanted(arguments[:3] if with_scores else arguments)
+def _pop(highest: bool) -> DataCommand:
+    """ZPOPMIN or ZPOPMAX key [count]"""
 
-    def tell(cells: Cells) -> bytes:
-        if count is None:
-            return replies.bulk(random_name(cells)[1:]) if cells else replies.null(resp3)
-        names = [name[1:] for name in random_names(cells, count)]
-        found = SortedSet(cells)
-        return members([(found.score(name) or 0.0, name) for name in names], with_scores, resp3)
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        counted = len(arguments) == 3
+        count = integer(arguments[2], "the count", 0, INTEGER_MAX) if counted else 1
+        entries = await sorted_sets.pop(call, split_name(arguments[1]), count, highest)
+        return scores.members(entries, True, call.resp3) if counted else scores.flat(entries, call.resp3)
 
-    read_cells(connection, arguments[1], SORTED_SET, tell)
+    return run
 
 
-def _scanned(member: bytes, number: CellValue) -> bytes:
-    assert isinstance(number, float)
-    return replies.bulk(member) + replies.double(number, resp3=False)
+async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
+    """ZMPOP numkeys key [key …] MIN | MAX [COUNT n]"""
+    names = counted_keys(arguments, 1)
+    at = 2 + len(names)
+    end = arguments[at].upper() if at < len(arguments) else b""
+    if end not in (b"MIN", b"MAX"):
+        raise CallerError("syntax error; after the keys, MIN or MAX must stand")
+    count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
+    for name in names:
+        if entries := await sorted_sets.pop(call, split_name(name), count, end == b"MAX"):
+            return replies.array([replies.bulk(name), scores.pairs(entries, call.resp3)])
+        await call.pause()  # There may be many keys, and the store may answer each immediately.
+    return replies.null_array(call.resp3)
 
 
-_zscan: Final = scan_cells(SORTED_SET, _scanned, 2)
+_ANY: Final = ANY_NUMBER
+_zrandmember: Final = sampling(SORTED_SET, b"WITHSCORES", replies.double)
+_zscan: Final = scanning(SORTED_SET, replies.double)
 
 COMMANDS = [
-    on_key("zadd", zadd, 4, ANY_NUMBER, "Give members of a sorted set a score", WRITE, "sorted-set"),
-    on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, "sorted-set"),
-    on_key("zrem", zrem, 3, ANY_NUMBER, "Remove members of a sorted set", WRITE, "sorted-set"),
-    on_key("zscore", zscore, 3, 3, "The score of a member", READ, "sorted-set"),
-    on_key("zmscore", zmscore, 3, ANY_NUMBER, "The scores of several members", READ, "sorted-set"),
-    on_key("zcard", zcard, 2, 2, "How many members a sorted set has", READ, "sorted-set"),
-    on_key("zcount", zcount, 4, 4, "How many members have a score in this range", READ, "sorted-set"),
-    on_key("zlexcount", zlexcount, 4, 4, "How many members have a name in this range", READ, "sorted-set"),
-    on_key("zrank", _rank(reverse=False), 3, 4, "How many members are before this one", READ, "sorted-set"),
-    on_key("zrevrank", _rank(reverse=True), 3, 4, "How many members are after this one", READ, "sorted-set"),
-    on_key("zrandmember", zrandmember, 2, 4, "Random members of a sorted set", READ, "sorted-set"),
-    on_key("zscan", _zscan, 3, ANY_NUMBER, "A page of members with their scores", READ, "sorted-set"),
+    on_key("zadd", zadd, 4, _ANY, "Give members of a sorted set a score", WRITE, _GROUP),
+    on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
+    on_key("zrem", zrem, 3, _ANY, "Remove members of a sorted set", WRITE, _GROUP),
+    on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
+    on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
+    on_key("zcard", counting(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
+    on_key("zrank", _rank(reverse=False), 3, 4, "How many members are before this one", READ, _GROUP),
+    on_key("zrevrank", _rank(reverse=True), 3, 4, "How many members are after this one", READ, _GROUP),
+    on_key("zrandmember", _zrandmember, 2, 4, "Random members of a sorted set", READ, _GROUP),
+    on_key("zscan", _zscan, 3, _ANY, "A page of members with their scores", READ, _GROUP),
+    on_key("zpopmin", _pop(highest=False), 2, 3, "Take the members with the lowest scores", WRITE, _GROUP),
+    on_key("zpopmax", _pop(highest=True), 2, 3, "Take the members with the highest scores", WRITE, _GROUP),
+    on_keys("zmpop", zmpop, 4, _ANY, "Take members of the first sorted set that has any", WRITE, _GROUP, (2, 2, 1), 1),
 ]

@@ -4,7 +4,7 @@ EXEC replies with the header of an array, and has the connection run the queued 
 now. Their replies follow as the elements of the array. So a batch has the limits, the rights and the order of any
 pipeline (`key_order`), however long it is, and needs no memory for its replies.
 
-In buckets without conflicts, the commands of a batch on one key run isolated, and WATCH is possible (`batches`).
+In `conflicts=none` buckets, the commands of a batch on one key run isolated, and WATCH is possible (`batches`).
 Elsewhere, other clients can read and write between two commands of a batch.
 
 Clients often send a whole transaction before they read the first reply. If MULTI were refused and the rest executed,
@@ -14,57 +14,23 @@ run.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
-from quorate.api.resp.commands.command import ANY_NUMBER, CONNECTION, Command, Handler
+from quorate.api.resp.call import Call, handler_of
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
-from quorate.api.resp.fan_out import FanOut
-from quorate.api.resp.isolation import refuse_other_buckets
-from quorate.api.resp.parser import held_bytes_of
+from quorate.api.resp.queued_commands import Transaction
 from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
-from quorate.core.store import Failure, GetRequest, GetResult
+from quorate.data.transactions.runner import watch
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
-NOT_IN_TRANSACTIONS: Final = "no_multi"
-"""The flag of commands that cannot be queued."""
 _GROUP: Final = "transactions"
-
-
-class Transaction:
-    """The commands that a client has sent since MULTI."""
-
-    __slots__ = ("commands", "held_bytes", "refused")
-
-    def __init__(self) -> None:
-        self.commands: list[list[bytes]] = []
-        self.held_bytes = 0
-        self.refused = ""
-        """Why EXEC will run nothing; empty: it will."""
-
-    def refuse(self, why: str = "of previous errors.") -> None:
-        self.refused = why
-        self.commands = []
-        self.held_bytes = 0
-
-    def queue(self, arguments: list[bytes]) -> None:
-        """Keep a command until EXEC. Raises `CallerError` if there are too many."""
-        if self.refused:
-            return
-        self.held_bytes += held_bytes_of(arguments)
-        if len(self.commands) >= limits.TRANSACTION_COMMANDS_MAX or self.held_bytes > limits.TRANSACTION_BYTES_MAX:
-            self.refuse()
-            raise CallerError(
-                f"a transaction has at most {limits.TRANSACTION_COMMANDS_MAX} commands and "
-                f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB; send several, or a pipeline without MULTI"
-            )
-        self.commands.append(arguments)
 
 
 def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -81,7 +47,7 @@ def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
 def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
     transaction = connection.transaction
     assert transaction is not None, "this handler is for connections in a transaction"
-    watched, connection.isolation.watched = connection.isolation.watched, {}
+    watched, connection.watched = connection.watched, {}
     connection.release()
     if transaction.refused:
         connection.reply(replies.error("EXECABORT", f"Transaction discarded because {transaction.refused}"))
@@ -92,44 +58,29 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _next_reply(connection: RespConnection, arguments: list[bytes]) -> None:
     """EXEC outside of a transaction: an error, unless it stands for a command that has run already (`batches`)."""
-    if not connection.isolation.prepared:
+    if not connection.prepared:
         raise CallerError("EXEC without MULTI")
-    connection.reply(connection.isolation.prepared.popleft())
+    connection.reply(connection.prepared.popleft())
 
 
 def _discard(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.isolation.watched = {}
+    connection.watched = {}
     connection.release()
     connection.reply(replies.OK)
 
 
-def _watch(connection: RespConnection, arguments: list[bytes]) -> None:
+async def _watch(call: Call, arguments: list[bytes]) -> bytes:
     """The next EXEC does nothing if one of these keys is written until then."""
-    store, watched = connection.store, connection.isolation.watched
-    keys = [key for key in dict.fromkeys([split_name(name) for name in arguments[1:]]) if key not in watched]
-    refuse_other_buckets(store, keys, "WATCH needs")
+    watched = call.connection.watched
+    keys = [key for key in dict.fromkeys(map(split_name, arguments[1:])) if key not in watched]
     if len(watched) + len(keys) > limits.WATCHED_KEYS_MAX:
         raise CallerError(f"a client watches at most {limits.WATCHED_KEYS_MAX} keys; UNWATCH forgets them")
-    pending = connection.pending_reply()
-
-    def ask(index: int, answer: Callable[[Any], None]) -> None:
-        store.get(GetRequest(*keys[index]), answer)
-
-    def done(results: list[GetResult] | Failure) -> None:
-        if isinstance(results, Failure):
-            pending.fill(replies.failure(results))
-            return
-        watched.update({key: result.context for key, result in zip(keys, results, strict=True)})
-        pending.fill(replies.OK)
-
-    if keys:
-        FanOut(connection.server.memory, len(keys), ask, done, writes=False)
-    else:
-        pending.fill(replies.OK)
+    watched.update(await watch(call, keys))
+    return replies.OK
 
 
 def _unwatch(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.isolation.watched = {}
+    connection.watched = {}
     connection.reply(replies.OK)
 
 
@@ -145,7 +96,7 @@ _EXEC: Final = Command("exec", _next_reply, 1, 1, "Execute the batch", CONNECTIO
 _DISCARD: Final = Command("discard", _error("DISCARD without MULTI"), 1, 1, "Drop the batch", CONNECTION, group=_GROUP)
 _WATCH: Final = Command(
     "watch",
-    _watch,
+    handler_of(_watch),
     2,
     ANY_NUMBER,
     "Have the next EXEC do nothing if these keys change",

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.command import ADMIN, ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
 from quorate.core.errors import CallerError
 from quorate.core.users import PasswordHash, UserChange, users_document
 

@@ -44,6 +44,9 @@ _MASK: Final = (1 << 32) - 1
 class LuaSandbox:
     """One Lua state. `spent` says that it should not be used again."""
 
+    STOPPED: Final = (b"ERR " + _TOO_LONG, b"ERR not enough memory")
+    """The errors of a script that has exceeded a limit."""
+
     def __init__(self) -> None:
         self._runtime = lua51.LuaRuntime(
             encoding=None,

@@ -10,18 +10,14 @@ through another.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Any, Final, cast
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.commands.refused import shown
-from quorate.api.resp.isolation import execute
 from quorate.core import limits
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 
 if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-    from quorate.api.resp.key_snapshots import SnapshotStore
     from quorate.api.resp.scripting.sandbox import LuaSandbox
 
 CHANNEL: Final = b"\0script"
@@ -69,16 +65,16 @@ class Scripts:
         body: bytes,
         keys: list[bytes],
         arguments: list[bytes],
-        scratch: RespConnection,
-        read_only: bool,
+        call: Callable[[list[bytes]], bytes],
         null: bytes,
     ) -> bytes:
-        """The reply of this script, whose commands run on `scratch` (`isolation`)."""
+        """The reply of a script whose commands go to `call`.
+
+        A script that fails keeps its earlier writes, as in Redis. One that exceeds a limit raises `CallerError`, so its
+        transaction undoes them.
+        """
         if digest in self._bodies:
             self._bodies[digest] = self._bodies.pop(digest)  # It was used last.
-
-        def call(command: list[bytes]) -> bytes:
-            return _call(scratch, command, read_only)
 
         function = self._compiled(digest, body)
         sandbox = self._sandbox
@@ -87,7 +83,10 @@ class Scripts:
         if done:
             return reply
         code, _, message = reply.decode(errors="replace").partition(" ")
-        return replies.error(code, f"{message} script: {digest.decode()}, on @user_script.")
+        message = f"{message} script: {digest.decode()}, on @user_script."
+        if reply in sandbox.STOPPED:
+            raise CallerError(message)
+        return replies.error(code, message)
 
     def _compiled(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
@@ -103,48 +102,3 @@ class Scripts:
     def _forget(self, digest: bytes) -> None:
         self._bytes -= len(self._bodies.pop(digest))
         self._functions.pop(digest, None)
-
-
-def _call(scratch: RespConnection, arguments: list[bytes], read_only: bool) -> bytes:
-    """`redis.call`"""
-    name = arguments[0].upper()
-    command = scratch.commands.get(name)
-    if command is None:
-        return replies.error("ERR", f"Unknown Redis command called from script: '{shown(name)}'")
-    if not command.arguments_min <= len(arguments) <= command.arguments_max:
-        return replies.error("ERR", "Wrong number of args calling Redis command from script")
-    denied = scratch.denial(command, arguments)  # Before keys are read or listed for the command.
-    if denied:
-        return denied
-    if name in _WITHOUT_KEYS:
-        scratch.start(command, arguments)
-        return scratch.pending.pop().body or b""
-    if name == b"KEYS":
-        return _names(scratch, arguments[1])
-    if "noscript" in command.flags:
-        return replies.error("ERR", "This Redis command is not allowed from script")
-    if read_only and "write" in command.flags:
-        return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
-    snapshot = cast("SnapshotStore", scratch.store)
-    try:
-        if command.first_key and snapshot.miss([split_name(key) for key in command.keys(arguments)]):
-            return _AGAIN
-    except CallerError as error:
-        return replies.caller_error(error)
-    return execute(scratch, arguments)
-
-
-def _names(scratch: RespConnection, pattern: bytes) -> bytes:
-    """`redis.call('KEYS', pattern)`"""
-    snapshot = cast("SnapshotStore", scratch.store)
-    listing = (scratch.account.name, pattern)
-    names = snapshot.listed.get(listing)
-    if names is None:
-        snapshot.unlisted = (listing, scratch)
-        return _AGAIN
-    return replies.array([replies.bulk(name) for name in names])
-
-
-_AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
-_WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
-"""Other commands that scripts may call."""

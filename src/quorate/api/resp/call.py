@@ -1,0 +1,101 @@
+"""Connects commands to the data layer.
+
+A data command is a coroutine: it parses its arguments, awaits an operation of `quorate.data`, and returns the encoded
+reply. The same coroutine runs alone, in a transaction and in a script. Only its session differs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from quorate.api.resp import replies
+from quorate.api.resp.command import Command, Handler
+from quorate.core.store import Failure
+from quorate.data.session import Operation, Session
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+
+class Call(Session):
+    """The session of one command. Creating it reserves the command's place among the replies."""
+
+    def __init__(self, connection: RespConnection) -> None:
+        super().__init__(connection.server.database, connection.account)
+        self.store = connection.store
+        self.connection = connection
+        self.pending = connection.pending_reply()
+        self.resp3 = connection.resp3
+        self._login = connection.login
+
+    def hold(self, size: int) -> None:
+        self.pending.hold(size)
+
+    def renew_rights(self) -> None:
+        self.account = self.connection.server.logins.rights_of(self._login)
+
+    @property
+    def connected(self) -> bool:
+        return self.connection.open
+
+    def reply(self, result: bytes | Failure) -> None:
+        self.pending.fill(encoded(result))
+
+
+DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]
+"""Gets all arguments, starting with the command's name. Their number has been checked."""
+
+
+def encoded(result: bytes | Failure) -> bytes:
+    return replies.failure(result) if isinstance(result, Failure) else result
+
+
+def handler_of(run: DataCommand) -> Handler:
+    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
+        call = Call(connection)
+        call.run(run(call, arguments), call.reply)
+
+    return handler
+
+
+def on_keys(
+    name: str,
+    run: DataCommand,
+    arguments_min: int,
+    arguments_max: int,
+    summary: str,
+    flags: tuple[str, ...],
+    group: str,
+    keys: tuple[int, int, int] = (1, -1, 1),
+    count_at: int = 0,
+) -> Command:
+    """A data command. `keys`: the positions of its first and last key, and the step between keys."""
+    if count_at:
+        flags = (*flags, "movablekeys")
+    command = Command(
+        name, handler_of(run), arguments_min, arguments_max, summary, flags, *keys, group, False, count_at
+    )
+    command.run = run
+    return command
+
+
+def on_key(
+    name: str,
+    run: DataCommand,
+    arguments_min: int,
+    arguments_max: int,
+    summary: str,
+    flags: tuple[str, ...],
+    group: str,
+) -> Command:
+    """A data command whose first argument is its only key."""
+    return on_keys(name, run, arguments_min, arguments_max, summary, flags, group, (1, 1, 1))
+
+
+async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes:
+    """The reply to a command inside a transaction or script."""
+    if command.run is None:
+        return replies.error("ERR", f"'{command.name}' is not allowed from scripts")
+    denied = call.connection.denial(command, arguments, call.account)
+    return denied or encoded(await call.outcome(command.run(call, arguments)))

@@ -1,0 +1,202 @@
+"""What the server knows about one command: how to run it, and what COMMAND tells clients about it.
+
+Redis Cluster clients ask for this table at first and route by it: a command whose key position they know goes straight
+to the key's coordinator. That is why the table also has our own `KV.*` commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.api.arguments import INTEGER_DIGITS_MAX
+from quorate.api.resp import replies
+from quorate.api.resp.key_order import CHANGES, MEMBERS, NO_KEYS, READS, SETS, Ticket
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+ANY_NUMBER = 1 << 30
+
+Handler = Callable[["RespConnection", list[bytes]], None]
+"""Called with all arguments, the command's name first, after their number was checked. It creates exactly one pending
+reply, or raises `CallerError`. The pending reply keeps the order, even if the answer comes later."""
+
+
+_MEMBERS: Final = {
+    "sadd": (MEMBERS, slice(2, None)),
+    "srem": (MEMBERS + 1, slice(2, None)),
+    "hset": (MEMBERS + 2, slice(2, None, 2)),
+    "hmset": (MEMBERS + 2, slice(2, None, 2)),
+    "hsetnx": (MEMBERS + 2, slice(2, 3)),
+    "hincrby": (MEMBERS + 2, slice(2, 3)),
+    "hincrbyfloat": (MEMBERS + 2, slice(2, 3)),
+    "hdel": (MEMBERS + 3, slice(2, None)),
+    "zadd": (MEMBERS + 4, slice(None, 2, -2)),  # From the end, since options come first: some may count as members.
+    "zincrby": (MEMBERS + 4, slice(3, None)),
+    "zrem": (MEMBERS + 5, slice(2, None)),
+    # These name no members, and so never wait for each other: the sum is the same in any order. Their coordinator does
+    # them in the order in which they reach it.
+    "incr": (MEMBERS + 6, slice(0)),
+    "incrby": (MEMBERS + 6, slice(0)),
+    "decr": (MEMBERS + 6, slice(0)),
+    "decrby": (MEMBERS + 6, slice(0)),
+}
+"""The kind of commands on single members, and the arguments that name these."""
+
+
+class Command:
+    __slots__ = (
+        "arguments_max",
+        "arguments_min",
+        "count_at",
+        "first_key",
+        "flags",
+        "group",
+        "handler",
+        "key_step",
+        "kind",
+        "last_key",
+        "lists",
+        "members",
+        "name",
+        "on_one_key",
+        "run",
+        "summary",
+    )
+
+    def __init__(
+        self,
+        name: str,
+        handler: Handler,
+        arguments_min: int,
+        arguments_max: int,
+        summary: str,
+        flags: tuple[str, ...] = (),
+        first_key: int = 0,
+        last_key: int = 0,
+        key_step: int = 0,
+        group: str = "generic",
+        lists: bool = False,
+        count_at: int = 0,
+    ) -> None:
+        self.name = name
+        """In lower case, as COMMAND shows it."""
+        self.handler = handler
+        self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
+        """Its `call.DataCommand`, if transactions and scripts can run it."""
+        self.arguments_min = arguments_min
+        """The name counts as one."""
+        self.arguments_max = arguments_max
+        self.summary = summary
+        self.flags = flags
+        self.first_key = first_key
+        """Position of the first key; 0: none."""
+        self.last_key = last_key
+        """Position of the last key; negative: from the end."""
+        self.key_step = key_step
+        self.group = group
+        self.lists = lists or not first_key
+        """It may read every key, whatever it names."""
+        self.on_one_key = last_key == 1 and not lists
+        self.count_at = count_at
+        """Position of the number of keys, which follow it, as in SINTERCARD; 0: there is none. A destination may stand
+        before it, as `first_key`."""
+        self.kind = NO_KEYS
+        """How it gets along with others on the same key (`key_order`)."""
+        self.members = slice(0)
+        """Which arguments are the members that it changes."""
+        if "readonly" in flags or "pubsub" in flags:
+            self.kind = READS
+        elif "write" in flags:
+            self.kind = SETS if name == "set" else CHANGES
+            if name in _MEMBERS:
+                self.kind, self.members = _MEMBERS[name]
+
+    @property
+    def arity(self) -> int:
+        """As Redis has it: the number of arguments, or minus the least number if it varies."""
+        return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
+
+    def wrong_number(self) -> bytes:
+        """The error reply if there are too few arguments, or too many."""
+        return replies.error("ERR", f"wrong number of arguments for '{self.name}' command")
+
+    def handled_by(self, handler: Handler) -> Command:
+        """This command with another handler."""
+        command = Command(
+            self.name,
+            handler,
+            self.arguments_min,
+            self.arguments_max,
+            self.summary,
+            self.flags,
+            self.first_key,
+            self.last_key,
+            self.key_step,
+            self.group,
+            self.lists and self.first_key > 0,
+            self.count_at,
+        )
+        command.run = self.run
+        return command
+
+    def keys(self, arguments: list[bytes]) -> list[bytes]:
+        """The names of keys among `arguments`."""
+        at = self.count_at
+        if at:
+            count = arguments[at]
+            # Any count that the handler accepts must be understood here: users need rights to these keys.
+            end = at + 1 + (int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0)
+            return arguments[self.first_key : at] + arguments[at + 1 : end]
+        last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key
+        return arguments[self.first_key : last + 1 : self.key_step]
+
+    def ticket(self, connection: RespConnection, arguments: list[bytes]) -> Ticket:
+        """For the connection's `key_order`."""
+        kind = self.kind
+        if self.on_one_key:
+            if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > connection.server.value_bytes_max):
+                kind = CHANGES
+            return Ticket(kind, [arguments[1]], frozenset(arguments[self.members]))
+        if self.lists:
+            ticket = Ticket(kind, connection.key_order.names())
+            ticket.runs_alone = True
+            return ticket
+        return Ticket(kind, list(dict.fromkeys(self.keys(arguments))))
+
+
+class CommandTable:
+    """The commands of a server, by their names in upper case."""
+
+    def __init__(
+        self, commands: dict[bytes, Command], before_login: dict[bytes, Command], refusal: Callable[[bytes], bytes]
+    ) -> None:
+        self.all = commands
+        self.before_login = before_login
+        self.refusal = refusal
+        """Gives the error reply to an unknown command."""
+
+    def find(self, name: bytes) -> Command | None:
+        return self.all.get(name) or self.all.get(name.upper())
+
+
+NOT_IN_TRANSACTIONS: Final = "no_multi"
+"""The flag of commands that cannot be queued."""
+READ = ("readonly", "fast")
+WRITE = ("write", "denyoom")
+ADMIN = ("admin", "loading", "stale")
+CONNECTION = ("noscript", "loading", "stale", "fast")
+
+
+def direct(
+    name: str,
+    handler: Handler,
+    arguments_min: int,
+    arguments_max: int,
+    summary: str,
+    flags: tuple[str, ...],
+    group: str,
+) -> Command:
+    """A command on one key, its first argument, whose handler calls the store without a session."""
+    return Command(name, handler, arguments_min, arguments_max, summary, flags, 1, 1, 1, group)

@@ -1,0 +1,106 @@
+"""Commands that several types of collection share, such as HLEN, SCARD and ZCARD. `kind` is from `core.cells`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from typing import Any, Final
+
+from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, DataCommand
+from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
+from quorate.api.resp.scan_cursors import CURSOR_MAX
+from quorate.core.cells import values
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import split_name
+from quorate.core.limits import CELLS_MAX
+from quorate.data.glob import Token, compile_glob, matches
+from quorate.data.types import cells
+
+_PAGE_MIN: Final = 128
+"""As in Redis, a scan returns a small collection whole, whatever COUNT says."""
+_PATTERN_BYTES_MAX: Final = 1024
+
+
+def counting(kind: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        return replies.integer(await cells.count(call, split_name(arguments[1]), kind))
+
+    return run
+
+
+def containing(kind: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        (found,) = await cells.contains(call, split_name(arguments[1]), kind, arguments[2:])
+        return replies.integer(found)
+
+    return run
+
+
+def counting_common(kinds: bytes) -> DataCommand:
+    """SINTERCARD or ZINTERCARD numkeys key [key …] [LIMIT n]"""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        keys = counted_keys(arguments, 1)
+        limit = parse_options(arguments, 2 + len(keys), _LIMIT_OPTION).get(b"LIMIT", 0)
+        count = await cells.count_common(call, [split_name(name) for name in keys], kinds)
+        return replies.integer(min(count, limit or count))
+
+    return run
+
+
+def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
+    """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. With the option, `encode` gives each value."""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option
+        count = count_of(arguments[:3] if with_values else arguments, -CELLS_MAX)
+        found = await cells.random_members(call, split_name(arguments[1]), kind, 1 if count is None else count)
+        if count is None:
+            return replies.optional(found[0][0] if found else None, call.resp3)
+        replies.check_size([member for member, _ in found])
+        if encode is None or not with_values:
+            return replies.bulks([member for member, _ in found])
+        replies.check_size([value for _, value in found if isinstance(value, bytes)])
+        pairs = [(replies.bulk(member), encode(value, call.resp3)) for member, value in found]
+        return replies.array(map(replies.array, pairs) if call.resp3 else chain.from_iterable(pairs))
+
+    return run
+
+
+def count_of(arguments: list[bytes], least: int) -> int | None:
+    """The count in `command key [count]`."""
+    if len(arguments) > 3:
+        raise CallerError("syntax error; after the key, only a count may stand")
+    return integer(arguments[2], "the count", least, INTEGER_MAX) if len(arguments) == 3 else None
+
+
+def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
+    """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` gives each member's value."""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        cursors, owner = call.connection.server.scan_cursors, (call.account.name, kind + arguments[1])
+        begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX)
+        after = cursors.text_of(begin, owner).encode("latin-1")
+        options = parse_options(arguments, 3, _CELL_SCAN)
+        pattern, count = options.get(b"MATCH"), max(_PAGE_MIN, options.get(b"COUNT", 0))
+        page, last = await cells.page(call, split_name(arguments[1]), kind, after, count)
+        parts = []
+        for member, value in values(page):
+            if pattern is None or matches(pattern, member):
+                parts += [replies.bulk(member)] if encode is None else [replies.bulk(member), encode(value, False)]
+        cursor = b"%d" % cursors.number_of(last.decode("latin-1"), begin, owner)
+        return replies.array([replies.bulk(cursor), replies.array(parts)])
+
+    return run
+
+
+def _pattern(text: bytes) -> list[Token]:
+    if len(text) > _PATTERN_BYTES_MAX:
+        raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(text)}")
+    return compile_glob(text)
+
+
+_LIMIT_OPTION: Final[dict[bytes, Convert]] = {b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX)}
+_CELL_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": integer_option("COUNT", 1, 1 << 31)}

@@ -1,0 +1,56 @@
+"""Commands on keys of any type: EXISTS, TYPE, DEL, COPY and RENAME."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.arguments import Convert, integer_option
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.options import flag, parse_options
+from quorate.core.keyspace import split_name
+from quorate.data.types import generic
+
+_GROUP: Final = "generic"
+_COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": integer_option("DB", 0, 0), b"REPLACE": flag}
+
+
+async def exists(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await generic.count_existing(call, [split_name(name) for name in arguments[1:]]))
+
+
+async def type_(call: Call, arguments: list[bytes]) -> bytes:
+    return b"+%b\r\n" % (await generic.type_of(call, split_name(arguments[1]))).encode()
+
+
+async def del_(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await generic.delete(call, [split_name(name) for name in arguments[1:]]))
+
+
+async def copy(call: Call, arguments: list[bytes]) -> bytes:
+    """COPY source destination [DB 0] [REPLACE]"""
+    overwrite = b"REPLACE" in parse_options(arguments, 3, _COPY_OPTIONS)
+    return replies.integer(await generic.copy(call, split_name(arguments[1]), split_name(arguments[2]), overwrite))
+
+
+async def rename(call: Call, arguments: list[bytes]) -> bytes:
+    await generic.rename(call, split_name(arguments[1]), split_name(arguments[2]))
+    return replies.OK
+
+
+async def renamenx(call: Call, arguments: list[bytes]) -> bytes:
+    source, target = split_name(arguments[1]), split_name(arguments[2])
+    return replies.integer(await generic.rename(call, source, target, overwrite=False))
+
+
+COMMANDS = [
+    on_keys("exists", exists, 2, ANY_NUMBER, "How many of these keys exist", READ, _GROUP),
+    on_keys("touch", exists, 2, ANY_NUMBER, "How many of these keys exist", READ, _GROUP),
+    on_key("type", type_, 2, 2, "The type of a value", READ, _GROUP),
+    on_keys("del", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
+    on_keys("unlink", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
+    on_keys("copy", copy, 3, ANY_NUMBER, "Copy a value to another key", WRITE, _GROUP, (1, 2, 1)),
+    on_keys("rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1)),
+    on_keys("renamenx", renamenx, 3, 3, "Give a value another key if that does not exist", WRITE, _GROUP, (1, 2, 1)),
+]

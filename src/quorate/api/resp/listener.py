@@ -1,0 +1,225 @@
+"""The RESP listener: what all client connections of one node share.
+
+It hands out connections, flushes those that have replies once at the end of a turn of the loop (one callback and one
+write a connection, however many replies), and looks at their time limits with one timer for all.
+
+Rejected: a timer for each connection. It would be set and cancelled with every command, and no limit here needs to be
+exact to the millisecond.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from quorate.api.audit import Audit
+from quorate.api.logins import Logins
+from quorate.api.resp import replies
+from quorate.api.resp.command import NOT_IN_TRANSACTIONS, Command, CommandTable
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.queued_commands import Transaction
+from quorate.api.resp.scan_cursors import ScanCursors
+from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
+from quorate.api.resp.subscriptions import Subscriptions
+from quorate.api.resp.topology import Topology
+from quorate.api.timeouts import Timeouts
+from quorate.core import limits
+from quorate.core.admission.client_memory import ClientMemory
+from quorate.core.backups import Backups
+from quorate.core.errors import CallerError
+from quorate.core.ports import Cancellable, Clock, Scheduler
+from quorate.core.store import Store
+from quorate.data.database import Database
+
+
+class RespListener:
+    """The RESP interface of `store`. `connect` is the protocol factory for `loop.create_server`.
+
+    `logins` judges what clients have to show; without it, `password` is what they need, or None: nothing. Call `close`
+    to end all connections and the timer.
+    """
+
+    def __init__(
+        self,
+        commands: CommandTable,
+        store: Store,
+        clock: Clock,
+        scheduler: Scheduler,
+        password: str | None = None,
+        *,
+        value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT,
+        connections_max: int = limits.CLIENT_CONNECTIONS_MAX,
+        timeouts: Timeouts | None = None,
+        backups: Backups | None = None,
+        memory: ClientMemory | None = None,
+        logins: Logins | None = None,
+    ) -> None:
+        assert 0 < value_bytes_max < limits.COMMAND_BYTES_MAX, "a value must fit into a command"
+        self.commands = commands
+        self.store = store
+        self.backups = backups  # None: the store is in memory, or this is a test.
+        self.clock = clock
+        self.memory = memory or ClientMemory(clock)
+        self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
+        self.logins.on_change.append(self._renew_logins)
+        self.value_bytes_max = value_bytes_max
+        self.connections_max = connections_max
+        self.timeouts = timeouts or Timeouts()
+        self.started_ms = self.now_ms = clock.monotonic_ms()
+        """Monotonic time as of the last sweep: exact enough for time limits, and free."""
+        self.topology = Topology(store)
+        self.subscriptions = Subscriptions()
+        store.on_published(self._on_published)
+        self.scan_cursors = ScanCursors(limits.SCAN_CURSORS_MAX)
+        self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
+        self.scripts = Scripts()
+        self.pops_in_flight = 0
+        """Blocking pops that may have taken an element, and have neither delivered it nor put it back."""
+        self.connections: dict[int, RespConnection] = {}  # By client id, in the order of their arrival.
+        self._strangers: dict[int, RespConnection] = {}
+        """Those that have not authenticated, or have run no command where there is no password."""
+        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has gone.
+        self.settings: Callable[[], Mapping[str, str]] = dict  # What CONFIG SET can change, as it is now.
+        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
+        self.scheduler = scheduler
+        self._next_number = 1
+        self._flush_due: list[RespConnection] = []
+        self._closed = False
+        self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+
+    def connect(self) -> RespConnection:
+        """A new connection's protocol object."""
+        number = self._next_number
+        self._next_number += 1
+        return RespConnection(self, number, self.commands.before_login)
+
+    def close(self) -> None:
+        """Read no more commands; each connection closes once its replies have left. Idempotent."""
+        self._closed = True
+        self._timer.cancel()
+        for connection in list(self.connections.values()):
+            connection.close_after_replies()
+
+    def abort(self) -> None:
+        """Close everything at once."""
+        self.close()
+        for connection in list(self.connections.values()):
+            connection.abort()
+
+    # For the connections.
+
+    def admit(self, connection: RespConnection) -> bool:
+        """Count a new connection in. If there are too many, the oldest stranger makes room."""
+        if self._closed:
+            return False
+        if len(self.connections) >= self.connections_max:
+            if not self._strangers:
+                return False
+            oldest = next(iter(self._strangers.values()))
+            self.forget(oldest)
+            oldest.abort()
+            self.store.count("strangers_dropped")
+        self.connections[connection.number] = connection
+        self.meet(connection)
+        connection.log_in(self.logins.initial)
+        return True
+
+    def meet(self, connection: RespConnection) -> None:
+        """`connection` is a stranger, from now on."""
+        connection.stranger = True
+        self._strangers[connection.number] = connection
+
+    def recognize(self, connection: RespConnection) -> None:
+        """`connection` is no stranger any more."""
+        connection.stranger = False
+        self._strangers.pop(connection.number, None)
+
+    def set_value_bytes_max(self, value_bytes_max: int) -> None:
+        self.value_bytes_max = self.database.value_bytes_max = value_bytes_max
+        for connection in self.connections.values():
+            connection.set_value_bytes_max(value_bytes_max)
+
+    def forget(self, connection: RespConnection) -> None:
+        self._strangers.pop(connection.number, None)
+        self.connections.pop(connection.number, None)
+        if not self.connections:
+            self.on_empty()
+
+    def commands_for(self, connection: RespConnection) -> dict[bytes, Command]:
+        return self.commands.all if connection.authenticated else self.commands.before_login
+
+    def _renew_logins(self) -> None:
+        """Users have changed: their new rights also apply to open connections."""
+        for connection in list(self.connections.values()):
+            connection.renew_login()
+
+    def refuse(self, connection: RespConnection, arguments: list[bytes]) -> None:
+        """Answer a command that this client cannot call now. In a transaction, queue it."""
+        name = arguments[0]
+        if connection.transaction is not None:
+            connection.reply(self._queue(connection, connection.transaction, arguments))
+        elif connection.held_because:
+            held = replies.error("ERR", f"'{replies.shown(name)}' was not executed: {connection.held_because}")
+            connection.reply(self._denial(connection, arguments) or held)
+        elif not connection.authenticated and self.commands.find(name) is not None:
+            connection.reply(replies.error("NOAUTH", "Authentication required."))
+        else:
+            connection.reply(self.commands.refusal(name))
+
+    def _denial(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
+        """The error reply if this is a valid command to which the user has no right, or else nothing."""
+        command = self.commands.find(arguments[0])
+        if command is None or not command.arguments_min <= len(arguments) <= command.arguments_max:
+            return b""
+        return connection.denial(command, arguments)
+
+    def _queue(self, connection: RespConnection, transaction: Transaction, arguments: list[bytes]) -> bytes:
+        """Queue a command, and give the reply to it. One that would fail in any case ends the transaction."""
+        try:
+            error = self._unfit_for_queue(connection, arguments)
+            if not error:
+                transaction.queue(arguments)
+                return replies.QUEUED
+        except CallerError as problem:
+            error = replies.caller_error(problem)
+        transaction.refuse()
+        return error
+
+    def _unfit_for_queue(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
+        name = arguments[0]
+        command = self.commands.find(name)
+        if command is None:
+            return self.commands.refusal(name)
+        if not command.arguments_min <= len(arguments) <= command.arguments_max:
+            return command.wrong_number()
+        denied = connection.denial(command, arguments)
+        if not denied and NOT_IN_TRANSACTIONS in command.flags:
+            return replies.error("ERR", f"'{command.name}' is not allowed inside a transaction")
+        return denied
+
+    def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
+            with suppress(CallerError):
+                self.scripts.add(message)
+        else:
+            self.subscriptions.deliver(channel, message, sharded)
+
+    def flush_soon(self, connection: RespConnection) -> None:
+        """Flush `connection` at the end of this turn."""
+        due = self._flush_due
+        due.append(connection)
+        if len(due) == 1:
+            self.scheduler.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        due, self._flush_due = self._flush_due, []
+        for connection in due:
+            connection.flush()
+
+    def _sweep(self) -> None:
+        now_ms = self.now_ms = self.clock.monotonic_ms()
+        for connection in list(self.connections.values()):
+            if connection.overdue(now_ms):
+                connection.abort()
+        self._timer = self.scheduler.call_later(self.timeouts.sweep_ms, self._sweep)

@@ -1,0 +1,102 @@
+"""Options of commands: what follows the positional arguments, as names in any case, each with one value or none."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from quorate.api.arguments import Convert, integer, integer_option
+from quorate.core.errors import CallerError
+from quorate.core.limits import COMMAND_ARGUMENTS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.core.numbers import number_of
+from quorate.data.key_patterns import KeyPattern
+
+INTEGER_MAX: Final = (1 << 63) - 1
+CLOCK_MAX_MS: Final = 10**15
+
+TimeLimit = tuple[int, int, bool]
+"""(milliseconds, the client's clock when it sent the command, is this another attempt at it?)"""
+NOT_SAID: Final = -1
+NO_LIMIT: Final = (0, NOT_SAID, False)
+ATTEMPTS_MAX: Final = 10**6
+
+
+def flag(_: bytes) -> bool:
+    """The conversion of an option that has no value: it is there."""
+    return True
+
+
+def integer_amount(text: bytes) -> int:
+    """An integer as Redis accepts it: 64 bits, with nothing around it. Raises `CallerError`."""
+    number = number_of(text)
+    if not isinstance(number, int):
+        raise CallerError("value is not an integer or out of range")
+    return number
+
+
+def float_amount(text: bytes) -> float:
+    """A finite number. Raises `CallerError`."""
+    number = number_of(text)
+    if number is None:
+        raise CallerError("value is not a valid float")
+    return float(number)
+
+
+def time_limit(text: bytes) -> TimeLimit:
+    """The conversion of TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`, where `clock` is any clock of the client's
+    that counts milliseconds and is never set, and `attempt` counts from 1."""
+    limit_ms, dated, sent = text.partition(b"@")
+    limit = integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
+    if not dated:
+        return limit, NOT_SAID, False
+    clock_ms, counted, attempt = sent.partition(b":")
+    repeated = bool(counted) and integer(attempt, "the attempt in TIMEOUT", 1, ATTEMPTS_MAX) > 1
+    return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), repeated
+
+
+def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert]) -> dict[bytes, Any]:
+    """The options in `arguments[start:]`, by their names in upper case; raises `CallerError`."""
+    options: dict[bytes, Any] = {}
+    at, end = start, len(arguments)
+    while at < end:
+        name = arguments[at]
+        convert = known.get(name)
+        if convert is None:
+            name = name.upper()
+            convert = known.get(name)
+            if convert is None:
+                raise CallerError(_unknown(arguments[at], known))
+        at += 1
+        if name in options:
+            raise CallerError(f"option {name.decode()} is given twice")
+        if convert is flag:
+            options[name] = True
+            continue
+        if at == end:
+            raise CallerError(f"option {name.decode()} needs a value")
+        options[name] = convert(arguments[at])
+        at += 1
+    return options
+
+
+def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
+    """The keys that follow their number, which stands at `at`. Raises `CallerError`."""
+    count = integer(arguments[at], "the number of keys", 1, COMMAND_ARGUMENTS_MAX)
+    names = arguments[at + 1 : at + 1 + count]
+    if len(names) < count:
+        raise CallerError(f"{count} keys were announced, and there are {len(names)} arguments")
+    return names
+
+
+def _unknown(name: bytes, known: Mapping[bytes, Convert]) -> str:
+    shown = name[:32].decode("latin-1")
+    if not known:
+        return f"unknown option '{shown}'; there are none"
+    return f"unknown option '{shown}'; there are: {', '.join(option.decode() for option in known)}"
+
+
+SCAN_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"MATCH": KeyPattern,
+    b"COUNT": integer_option("COUNT", 1, 1 << 31),
+    b"TYPE": bytes,
+}

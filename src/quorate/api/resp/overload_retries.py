@@ -1,0 +1,85 @@
+"""Retries the requests of a pipeline while the node is overloaded.
+
+A client that sends thousands of commands at once waits for all their replies anyway. So if the node sheds one of its
+requests, the request is repeated after the delay that the node names, and the connection reads more slowly. A command
+that comes alone is refused immediately, because there may be thousands of such clients.
+
+A request with a time limit is not repeated: its client may have turned to another node.
+
+Rejected: so few requests in flight that no node sheds them (pipelines become slower); a higher minimum for the node's
+limit (slow nodes would time out); a queue in the node (under constant overload it only adds latency).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.core.limits import PIPELINE_PATIENCE_MS
+from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, Store
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+Ask = Callable[[Any, Callable[[Any], None]], None]
+_RETRY_AFTER_MIN_MS: Final = 10
+
+
+class RetryingStore:
+    """A `Store` for the commands of one connection."""
+
+    def __init__(self, connection: RespConnection, store: Store) -> None:
+        self._connection = connection
+        self._store = store
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+    def get(self, request: GetRequest, reply: Callable[[Any], None]) -> None:
+        if self._connection.pipelined:
+            reply = self._retrying(self._store.get, request, reply)
+        self._store.get(request, reply)
+
+    def put(self, request: PutRequest, reply: Callable[[Any], None]) -> None:
+        if self._connection.pipelined:
+            reply = self._retrying(self._store.put, request, reply)
+        self._store.put(request, reply)
+
+    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[Any], None]) -> None:
+        if self._connection.pipelined:
+            reply = self._retrying(self._store.change_lifetime, request, reply)
+        self._store.change_lifetime(request, reply)
+
+    def _retrying(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
+        return reply if request.timeout_ms else _Retry(self._connection, ask, request, reply).on_result
+
+
+class _Retry:
+    """A request that is made until the store takes it."""
+
+    __slots__ = ("_ask", "_connection", "_reply", "_request", "_since_ms")
+
+    def __init__(self, connection: RespConnection, ask: Ask, request: Any, reply: Callable[[Any], None]) -> None:
+        self._connection = connection
+        self._ask = ask
+        self._request = request
+        self._reply = reply
+        self._since_ms = 0.0
+        """When it was refused first."""
+
+    def on_result(self, result: Any) -> None:
+        if isinstance(result, Failure) and result.kind == "overloaded":
+            server = self._connection.server
+            now_ms = server.clock.monotonic_ms()
+            self._since_ms = self._since_ms or now_ms
+            if now_ms - self._since_ms < PIPELINE_PATIENCE_MS:
+                self._connection.slow_down()
+                server.scheduler.call_later(max(_RETRY_AFTER_MIN_MS, result.retry_after_ms), self._again)
+                return
+        self._reply(result)
+
+    def _again(self) -> None:
+        if self._connection.open:
+            self._ask(self._request, self.on_result)
+        else:
+            self._reply(Failure("overloaded", "its client has gone"))

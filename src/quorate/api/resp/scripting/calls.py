@@ -1,0 +1,66 @@
+"""`redis.call`: the commands of a script run in the workspace of its transaction."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, execute
+from quorate.core import steps
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import split_name
+from quorate.core.limits import ISOLATED_KEYS_MAX
+from quorate.data import listing
+from quorate.data.key_patterns import KeyPattern
+
+_AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
+_WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
+
+
+def call_command(call: Call, arguments: list[bytes], read_only: bool) -> bytes:
+    """The reply in RESP2, which the sandbox converts to Lua values."""
+    try:
+        return _call(call, arguments, read_only)
+    except CallerError as error:
+        return replies.caller_error(error)
+
+
+def _call(call: Call, arguments: list[bytes], read_only: bool) -> bytes:
+    assert call.workspace is not None, "a script is a transaction"
+    name = arguments[0].upper()
+    command = call.connection.server.commands.find(name)
+    if command is None:
+        return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
+    if not command.arguments_min <= len(arguments) <= command.arguments_max:
+        return replies.error("ERR", "Wrong number of args calling Redis command from script")
+    denied = call.connection.denial(command, arguments, call.account)  # Before any key is read or listed.
+    if denied:
+        return denied
+    if name in _WITHOUT_KEYS:
+        return _without_keys(call, name, arguments)
+    if name == b"KEYS":
+        return _keys(call, arguments[1])
+    if "noscript" in command.flags:
+        return replies.error("ERR", "This Redis command is not allowed from script")
+    if read_only and "write" in command.flags:
+        return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
+    if command.first_key and call.workspace.lacks([split_name(key) for key in command.keys(arguments)]):
+        return _AGAIN
+    return steps.immediately(execute(call, command, arguments))
+
+
+def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:
+    if name == b"TIME":
+        return replies.time(call.database.clock.wall_ms())
+    return replies.bulk(arguments[1]) if len(arguments) > 1 else replies.PONG
+
+
+def _keys(call: Call, text: bytes) -> bytes:
+    """A script cannot wait, so the runner lists the names between two runs."""
+    assert call.workspace is not None
+    pattern, outside = KeyPattern(text), call.fork()
+    outside.store, outside.workspace = call.database.store, None
+    names = call.workspace.listing(
+        (call.account.name, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
+    )
+    return _AGAIN if names is None else replies.bulks(names)

@@ -1,0 +1,50 @@
+"""The state that all sessions of a server share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.core import limits
+from quorate.core.admission.client_memory import ClientMemory
+from quorate.core.errors import CallerError
+from quorate.core.ports import Clock, Scheduler
+from quorate.core.sorted_sets import RecentSortedSets
+from quorate.core.store import KeyStore
+from quorate.data.keys import Key
+from quorate.data.transactions.backoff import Backoff
+from quorate.data.transactions.locks import KeyLocks
+
+
+class Database:
+    """A node's keys, with the ports and caches that operations need. `random` gives a float in [0, 1)."""
+
+    def __init__(
+        self,
+        store: KeyStore,
+        clock: Clock,
+        scheduler: Scheduler,
+        random: Callable[[], float],
+        memory: ClientMemory | None = None,
+        value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT,
+    ) -> None:
+        self.store = store
+        self.clock = clock
+        self.scheduler = scheduler
+        self.random = random
+        self.memory = memory or ClientMemory(clock)
+        self.value_bytes_max = value_bytes_max
+        self.sorted_sets = RecentSortedSets(limits.RANKED_MEMBERS_MIN, limits.RANKED_MEMBERS_MAX)
+        self.taken: dict[Key, frozenset[bytes]] = {}
+        """Key → the cells that pops are removing from it now."""
+        self.locks = KeyLocks()
+        self.backoff = Backoff()
+        self.waiting: dict[tuple[Key, ...], list[Any]] = {}
+        """Keys → the transactions that wait for them, and that will run together."""
+        self.workspaces = 0
+        """How many were created."""
+
+    def check_value(self, value: bytes) -> None:
+        """Raise `CallerError` if a string is too large."""
+        if len(value) > self.value_bytes_max:
+            raise CallerError(f"a value has at most {self.value_bytes_max} bytes; this one has {len(value)}")

@@ -1,0 +1,73 @@
+"""Runs one operation for each of many keys, a bounded number at a time. The keys do not change atomically."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from quorate.core import steps
+from quorate.core.errors import CallerError
+from quorate.core.limits import FAN_OUT_READ_BYTES_MAX, FAN_OUT_REQUESTS_MAX
+from quorate.data.session import Failed, Operation, Session
+
+Item = TypeVar("Item")
+T = TypeVar("T")
+
+
+async def for_each(session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]) -> list[T]:
+    """The results, in the order of the items.
+
+    After a failure, it starts no further operation, waits for those in flight, and raises.
+    """
+    if len(items) <= 1:
+        return [await operation(item) for item in items]
+    fan_out = _FanOut(session, items, operation)
+    await steps.Wait(fan_out.start)
+    if not fan_out.errors:
+        return fan_out.results
+    if not session.progress:
+        session.progress = f"{fan_out.succeeded} of {len(items)} keys are done, the others are not, or may be"
+    unknown = [error for error in fan_out.errors if isinstance(error, Failed) and error.failure.kind == "unknown"]
+    raise (unknown or fan_out.errors)[0]
+
+
+class _FanOut:
+    def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
+        self._memory = session.database.memory
+        self._items = items
+        self._operation = operation
+        self._started = 0
+        self._starting = False
+        self.results: list[Any] = [None] * len(items)
+        self.succeeded = 0
+        self.errors: list[Exception] = []
+
+    def start(self, done: Callable[[None], None]) -> None:
+        """Start as many as the bound allows. A loop, not recursion: an operation may end immediately."""
+        if self._starting:
+            return
+        self._starting = True
+        while self._started < len(self._items) and not self.errors and self._in_flight() < self._in_flight_max():
+            self._started += 1
+            steps.run(self._run(self._started - 1), partial(self._on_ended, done))
+        self._starting = False
+        if not self._in_flight():
+            done(None)
+
+    def _on_ended(self, done: Callable[[None], None], _: None) -> None:
+        self.start(done)
+
+    def _in_flight(self) -> int:
+        return self._started - self.succeeded - len(self.errors)
+
+    def _in_flight_max(self) -> int:
+        """One at a time while large values are being read."""
+        return 1 if self._memory.reading_bytes >= FAN_OUT_READ_BYTES_MAX else FAN_OUT_REQUESTS_MAX
+
+    async def _run(self, index: int) -> None:
+        try:
+            self.results[index] = await self._operation(self._items[index])
+            self.succeeded += 1
+        except (Failed, CallerError) as error:
+            self.errors.append(error)

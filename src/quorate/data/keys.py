@@ -1,0 +1,35 @@
+"""How the data layer names a key, and which buckets support an operation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from quorate.core.buckets import needs_serialised
+from quorate.core.changes import ALWAYS, IF_UNCHANGED
+from quorate.core.errors import CallerError
+from quorate.core.record import Context
+from quorate.core.store import KeyStore
+
+Key = tuple[bytes, bytes]
+"""(bucket, key), as `core.keyspace.split_name` gives them."""
+
+
+def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
+    """Raise `CallerError` unless all keys are in `conflicts=none` buckets.
+
+    `why`: what needs such a bucket ("lists need") and the reason. Without them, the error is about a condition.
+    """
+    for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
+        if not store.bucket_properties(bucket).serialised:
+            raise CallerError(needs_serialised(bucket, *why))
+
+
+def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:
+    """The condition (`core.changes`) that a put's context implies.
+
+    A `conflicts=none` bucket has no siblings to keep a value that the writer has not seen, so the put must fail.
+    """
+    if context is None or not store.bucket_properties(bucket).serialised:
+        return ALWAYS
+    names_a_state = context.clock or (context.key_hash and not context.time)  # Else the writer has seen nothing.
+    return IF_UNCHANGED if names_a_state else ALWAYS

@@ -1,0 +1,36 @@
+"""The rights that operations need, and the check that all front ends share."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from quorate.core.errors import Forbidden
+from quorate.core.users import Account
+
+_BUCKET_BYTES_SHOWN = 128
+
+
+class Need(Enum):
+    """The right that a call needs. `api.resp.rights` and `api.http.rights` list them."""
+
+    NOTHING = auto()
+    """Every user may call it."""
+    READ = auto()
+    """To read the bucket."""
+    WRITE = auto()
+    """To write the bucket."""
+    ADMIN = auto()
+    ACTION = auto()
+    """An admin, and a line in the audit log."""
+
+
+def require(account: Account, need: Need, bucket: bytes = b"") -> None:
+    """Raise `Forbidden` unless the user has this right."""
+    if account.everything or need is Need.NOTHING:
+        return
+    if need not in (Need.READ, Need.WRITE):
+        raise Forbidden(f"user '{account.name}' is no admin, and this is for admins")
+    if not (account.reads(bucket) if need is Need.READ else account.writes(bucket)):
+        shown = bucket[:_BUCKET_BYTES_SHOWN].decode(errors="backslashreplace")
+        advice = "An admin can allow it with `quorate user set`"
+        raise Forbidden(f"user '{account.name}' may not {need.name.lower()} bucket '{shown}'. {advice}")

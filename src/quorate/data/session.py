@@ -1,0 +1,217 @@
+"""A session runs one command of one user. All its reads and writes pass through it.
+
+So the session applies the rules that are the same for every command and protocol:
+
+- Rights: each read and write is checked against the user's account.
+- The deadline: each request to the store gets the time that is left.
+- Memory: values count for the client while the command holds them.
+- The outcome: a command that fails after one of its writes reports "unknown", never "not done".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from copy import copy
+from math import ceil
+from typing import Any, Final, NamedTuple, Self, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.core import steps
+from quorate.core.changes import REMOVE
+from quorate.core.errors import CallerError, WrongType
+from quorate.core.keyspace import ALL_BUCKETS
+from quorate.core.store import (
+    Failure,
+    GetRequest,
+    GetResult,
+    KeysPage,
+    KeysRequest,
+    KeyStore,
+    LifetimeRequest,
+    LifetimeResult,
+    PutRequest,
+    PutResult,
+)
+from quorate.core.users import EVERYTHING, Account
+from quorate.data.database import Database
+from quorate.data.keys import Key
+from quorate.data.rights import Need, require
+from quorate.data.transactions.workspace import Workspace
+
+T = TypeVar("T")
+Operation = Coroutine[Any, Any, T]
+"""A call of an `async` function of this layer. It raises `Failed` or `CallerError`."""
+
+_CELL_BYTES: Final = 100
+"""The memory of a cell, without its name and value."""
+
+
+class Failed(Exception):
+    """The store has failed a request."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
+
+
+class Options(NamedTuple):
+    """What a client has chosen for a command. Zero: the default."""
+
+    r: int = 0
+    w: int = 0
+    strict: bool = False
+    timeout_ms: int = 0
+
+
+DEFAULTS: Final = Options()
+
+
+class Session:
+    """Create one for each command. A front end overrides `hold`, `renew_rights` and `connected`."""
+
+    def __init__(self, database: Database, account: Account = EVERYTHING, options: Options = DEFAULTS) -> None:
+        self.database = database
+        self.account = account
+        self.store: KeyStore = database.store
+        self.workspace: Workspace | None = None
+        """Set inside a transaction, where it is also the `store`."""
+        self.has_written = False
+        self.progress = ""
+        """Describes the part that is done, for the error if the command fails now."""
+        self._options = options
+        self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
+
+    # For front ends.
+
+    def run(self, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
+        """Start an operation. `reply` is called once, possibly before this returns."""
+        steps.run(self.outcome(operation), reply)
+
+    async def outcome(self, operation: Operation[T]) -> T | Failure:
+        """The result of an operation, or its failure. In a transaction, a failed operation changes nothing."""
+        try:
+            if self.workspace is None:
+                return await operation
+            with self.workspace.savepoint():
+                return await operation
+        except Failed as error:
+            failure = error.failure
+        except CallerError as error:
+            failure = Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error))
+        if self.has_written and self.workspace is None:
+            message = f"{self.progress or 'a part of the command is done'}: {failure.message}"
+            return Failure("unknown", message, failure.missing, failure.retry_after_ms)
+        return failure
+
+    def hold(self, size: int) -> None:
+        """Count `size` more bytes (or fewer, if negative) as the client's, until the command ends."""
+
+    def renew_rights(self) -> None:
+        """Update `account`. Long operations call this between their steps."""
+
+    @property
+    def connected(self) -> bool:
+        """False if the client no longer waits for the result."""
+        return True
+
+    def fork(self, workspace: Workspace | None = None) -> Self:
+        """A session of the same client with an outcome of its own, optionally inside a transaction."""
+        session = copy(self)
+        session.has_written, session.progress = False, ""
+        if workspace is not None:
+            session.store = session.workspace = workspace
+        return session
+
+    # For operations.
+
+    def now_ms(self) -> int:
+        """Unix time. It stands still inside a transaction."""
+        return (self.workspace or self.database.clock).wall_ms()
+
+    def is_register(self, key: Key) -> bool:
+        """True if the key is in a `conflicts=none` bucket."""
+        return self.store.bucket_properties(key[0]).serialised
+
+    async def get(self, key: Key, r: int = 0) -> GetResult:
+        require(self.account, Need.READ, key[0])
+        request = GetRequest(*key, r or self._options.r, self._left_ms())
+        answer: GetResult | Failure = await steps.Wait(lambda resume: self.store.get(request, resume))
+        return _checked(answer)
+
+    async def get_before_write(self, key: Key) -> GetResult:
+        """Read from enough replicas that a write can be based on the result."""
+        return await self.get(key, self.store.bucket_properties(key[0]).r_before_write)
+
+    async def put(self, request: PutRequest) -> PutResult:
+        require(self.account, Need.WRITE, request.bucket)
+        options = self._options
+        if options is not DEFAULTS:
+            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self._left_ms())
+        size = _size_of_request(request)
+        self.hold(size)
+        answer: PutResult | Failure = await steps.Wait(lambda resume: self.store.put(request, resume))
+        self.hold(-size)
+        result = _checked(answer)
+        self.has_written = self.has_written or _may_have_changed(request, result)
+        return result
+
+    async def change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
+        require(self.account, Need.WRITE, request.bucket)
+        request = replace(request, timeout_ms=self._left_ms())
+        result: LifetimeResult = _checked(await steps.Wait(lambda resume: self.store.change_lifetime(request, resume)))
+        refused = request.strings_only and result.collection is not None
+        self.has_written = self.has_written or (result.done and not refused)
+        return result
+
+    async def keys(self, request: KeysRequest) -> KeysPage:
+        """A page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
+        if request.bucket != ALL_BUCKETS:
+            require(self.account, Need.READ, request.bucket)
+        request = replace(request, timeout_ms=self._left_ms())
+        answer: KeysPage | Failure = await steps.Wait(lambda resume: self.store.keys(request, resume))
+        return _checked(answer)
+
+    async def pause(self, delay_ms: float = 0) -> None:
+        """Let other requests run. Does nothing inside a transaction, which cannot wait."""
+        scheduler = self.database.scheduler
+
+        def start(resume: Callable[[None], None]) -> None:
+            if delay_ms:
+                scheduler.call_later(delay_ms, lambda: resume(None))
+            else:
+                scheduler.call_soon(lambda: resume(None))
+
+        if self.workspace is None:
+            await steps.Wait(start)
+
+    def _left_ms(self) -> int:
+        return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
+
+
+def size_of(found: GetResult) -> int:
+    """The approximate memory of what was read."""
+    size = sum([len(sibling.value) for sibling in found.siblings])
+    cells = () if found.collection is None else found.collection.cells
+    size += _CELL_BYTES * len(cells)
+    return size + sum([len(cell.name) + (len(cell.value) if isinstance(cell.value, bytes) else 0) for cell in cells])
+
+
+def _size_of_request(request: PutRequest) -> int:
+    size = len(request.value)
+    for change in request.changes:
+        size += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
+    return size
+
+
+def _checked(result: T | Failure) -> T:
+    if isinstance(result, Failure):
+        raise Failed(result)
+    return result
+
+
+def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
+    """False if the put's condition failed, or if it only removes cells that were absent."""
+    if not result.done:
+        return False
+    return not request.changes or any(result.outcomes) or any(change.action != REMOVE for change in request.changes)

@@ -1,0 +1,100 @@
+"""A draft records what a transaction has written to one key, and turns that into a single put.
+
+The put contains only what the commands wrote. A lifetime that no command set is not in it, so the store treats the
+lifetime exactly as if the commands had run alone.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE, assigned_again, cells_of
+from quorate.core.changes import ADD, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
+from quorate.core.limits import CHANGES_MAX
+from quorate.core.numbers import number_of
+from quorate.core.record import Cells, Record, Sibling
+from quorate.core.store import GetResult, PutRequest, got
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET, expiry_after, ttl_until
+
+
+class Draft(NamedTuple):
+    """Immutable, so a savepoint only has to keep the previous one."""
+
+    record: Record | None
+    """The key as the next command sees it."""
+    written: bool = False
+    replaced: bool = False
+    """Nothing is left of what was read: neither the value nor its lifetime."""
+    cells: frozenset[bytes] = frozenset()
+    """The names of the cells that were assigned or removed."""
+    additions: tuple[Change, ...] = ()
+    """What was added to a string."""
+    expiry_ms: int = BUCKET
+    """The expiry that a command has set."""
+
+
+def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
+    """The draft after `request` has changed the key to `record`."""
+    if not got(record, 0, now_ms).found:
+        return Draft(record, written=True, replaced=True)
+    if not request.changes:
+        return Draft(record, written=True, replaced=True, expiry_ms=expiry_after(request.ttl_ms, now_ms))
+    names = []
+    for change in request.changes:
+        if change.action in (CLEAR, EXCHANGE):
+            draft = Draft(record, replaced=True)
+        elif change.name == EXPIRY:
+            assert isinstance(change.value, int), "an expiry is a time"
+            draft = draft._replace(expiry_ms=change.value)
+        elif change.name == COUNTER:
+            draft = draft._replace(additions=(*draft.additions, change))
+        else:
+            names.append(change.name)
+    return draft._replace(record=record, written=True, cells=draft.cells.union(names))
+
+
+def put_of(key: Key, draft: Draft, found: GetResult, own_expiry_ms: int, now_ms: int) -> PutRequest | None:
+    """The put that changes `found`, whose own expiry is given, into the draft. None: there is nothing to write."""
+    after = got(draft.record, 0, now_ms)
+    if not after.found:
+        return PutRequest(*key, changes=DELETE) if found.found else None
+    expiry_ms = draft.expiry_ms
+    if not draft.replaced:
+        changes = _edits(draft, after)
+        if changes is not None:
+            return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
+        if expiry_ms == BUCKET:
+            expiry_ms = own_expiry_ms
+    if after.collection is None:
+        return _string_put(key, after.siblings[-1], expiry_ms, now_ms)
+    assigned = [Change(ASSIGN, name, value) for name, value in assigned_again(after.collection.cells)]
+    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
+
+
+def _edits(draft: Draft, after: GetResult) -> list[Change] | None:
+    """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
+    if len(draft.cells) + len(draft.additions) >= CHANGES_MAX:
+        return None
+    if after.collection is not None:
+        return [_cell_change(after.collection.cells, name) for name in sorted(draft.cells)]
+    # Beside additions, an expiry would miss the number that they are added to.
+    return None if draft.additions and draft.expiry_ms != BUCKET else list(draft.additions)
+
+
+def _cell_change(cells: Cells, name: bytes) -> Change:
+    found = cells_of(cells, name)
+    return Change(ASSIGN, *next(assigned_again(found))) if found else Change(REMOVE, name)
+
+
+def _string_put(key: Key, string: Sibling, expiry_ms: int, now_ms: int) -> PutRequest:
+    """Prefers changes, which carry an absolute expiry. A ttl would end later by the time that the commit takes."""
+    if expiry_ms > 0 and not string.content_type:
+        return PutRequest(*key, changes=(*DELETE, Change(EXCHANGE, b"", string.value), *_expiring(expiry_ms)))
+    if expiry_ms > 0 and string.content_type == NUMBER_TYPE and isinstance(number := number_of(string.value), int):
+        return PutRequest(*key, changes=(*DELETE, Change(ADD, COUNTER, number), *_expiring(expiry_ms)))
+    return PutRequest(*key, string.value, string.content_type, ttl_ms=ttl_until(expiry_ms, now_ms))
+
+
+def _expiring(expiry_ms: int) -> tuple[Change, ...]:
+    return () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)

@@ -1,0 +1,59 @@
+"""Orders the transactions of one node, so that those on the same key do not make each other repeat.
+
+These locks only save work. Correctness comes from the conditional writes of `commit`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from quorate.data.keys import Key
+
+
+class _Waiter:
+    __slots__ = ("granted", "lacking")
+
+    def __init__(self, granted: Callable[[None], None]) -> None:
+        self.granted = granted
+        self.lacking = 0
+        """How many of its keys others hold or have asked for earlier."""
+
+
+class KeyLocks:
+    """A transaction joins the queues of all its keys at once, so no two can wait for each other."""
+
+    def __init__(self) -> None:
+        self._queues: dict[Key, deque[_Waiter]] = {}
+        """The first in a queue holds the key."""
+        self._ready: deque[_Waiter] = deque()
+        self._granting = False
+
+    def acquire(self, keys: Sequence[Key], granted: Callable[[None], None]) -> None:
+        """Call `granted` when all these different keys are free, possibly immediately."""
+        waiter = _Waiter(granted)
+        for key in keys:
+            queue = self._queues.setdefault(key, deque())
+            waiter.lacking += bool(queue)
+            queue.append(waiter)
+        if not waiter.lacking:
+            granted(None)
+
+    def release(self, keys: Sequence[Key]) -> None:
+        for key in keys:
+            queue = self._queues[key]
+            queue.popleft()
+            if not queue:
+                del self._queues[key]
+                continue
+            queue[0].lacking -= 1
+            if not queue[0].lacking:
+                self._ready.append(queue[0])
+        if self._granting:  # A loop, not recursion: a transaction may end as soon as it starts.
+            return
+        self._granting = True
+        try:
+            while self._ready:
+                self._ready.popleft().granted(None)
+        finally:
+            self._granting = False

@@ -1,0 +1,245 @@
+"""Runs transactions optimistically: read the keys, run the body on copies, commit, and repeat after a lost race.
+
+Transactions of one node that wait for the same keys form a batch. They run one after the other in one workspace, so a
+key that many clients change takes one write for all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from functools import wraps
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
+
+from quorate.core import limits, steps
+from quorate.core.errors import CallerError
+from quorate.core.record import Context
+from quorate.core.store import Failure, GetResult, PutResult
+from quorate.core.users import EVERYTHING
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Failed, Operation, Session, size_of
+from quorate.data.transactions.commit import commit
+from quorate.data.transactions.workspace import Workspace
+
+T = TypeVar("T")
+S = TypeVar("S", bound=Session)
+P = ParamSpec("P")
+
+INTERLEAVED: Final = "other clients could write in between"
+"""Why always-writable buckets have no transactions."""
+_CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
+_BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
+
+
+class WatchedKeyChanged(Exception):
+    """A transaction has done nothing, because a watched key was written or has expired."""
+
+
+async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
+    """The present versions of these keys, for `atomically`."""
+    require_no_conflicts(session.store, keys, "WATCH needs", INTERLEAVED)
+    return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
+
+
+async def atomically(
+    session: S, keys: Iterable[Key], body: Callable[[S], Operation[T]], watched: Mapping[Key, Context] | None = None
+) -> T:
+    """Run `body` as a transaction on keys of `conflicts=none` buckets.
+
+    `body` may run several times, and must not wait for anything but its session. If it raises, its writes are undone.
+    It may use keys that are not in `keys`, at the cost of another run. Raises `WatchedKeyChanged`.
+    """
+    if session.workspace is not None:
+        return await body(session)
+    outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
+        lambda reply: _Batch([_Transaction(session, body, reply)], keys, watched or {}).start()
+    )
+    if isinstance(outcome, Failure):
+        raise Failed(outcome)
+    if isinstance(outcome, WatchedKeyChanged):
+        raise outcome
+    return outcome
+
+
+async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
+    """As `atomically`. But if a key is in an always-writable bucket, other clients can write between the steps."""
+    if all(map(session.is_register, keys)):
+        return await atomically(session, keys, body)
+    return await body(session)
+
+
+def read_modify_write(
+    operation: Callable[Concatenate[Session, Key, P], Operation[T]],
+) -> Callable[Concatenate[Session, Key, P], Operation[T]]:
+    """Decorates an operation on one key, to run it with `atomically_if_possible`."""
+
+    @wraps(operation)
+    def decorated(session: Session, key: Key, /, *arguments: P.args, **named: P.kwargs) -> Operation[T]:
+        return atomically_if_possible(session, [key], lambda inside: operation(inside, key, *arguments, **named))
+
+    return decorated
+
+
+class _Transaction(NamedTuple):
+    session: Session
+    body: Callable[[Any], Operation[Any]]
+    reply: Callable[[Any], None]
+
+
+class _Batch:
+    """Transactions that commit together."""
+
+    def __init__(
+        self, transactions: list[_Transaction], keys: Iterable[Key], watched: Mapping[Key, Context], alone: bool = False
+    ) -> None:
+        self._transactions = transactions
+        self._watched = watched
+        self._alone = alone or bool(watched)
+        """No other transaction may join."""
+        self._locked = tuple(dict.fromkeys([*keys, *watched]))
+        self._keys = list(self._locked)
+        """Grows if a body uses other keys."""
+        self._listings: dict[Hashable, list[bytes]] = {}
+        # The batch serves several users. The session of each body checks that user's rights.
+        self._session = transactions[0].session.fork()
+        self._session.account = EVERYTHING
+        self._database = self._session.database
+        self._began_ms = self._database.clock.monotonic_ms()
+        self._held_bytes = 0
+        self._pause_ms = 0.0
+        """How long the keys stay locked after the commit (`backoff`)."""
+
+    def start(self) -> None:
+        if not self._alone:
+            waiting = self._database.waiting.get(self._locked)
+            if waiting is not None and len(waiting) < limits.ISOLATED_TOGETHER_MAX:
+                waiting += self._transactions
+                return
+            self._database.waiting[self._locked] = self._transactions
+        self._database.locks.acquire(self._locked, lambda _: steps.run(self._run(), self._finish))
+
+    async def _run(self) -> list[Any] | Failure:
+        # A transaction that joined later could miss a write that its client has seen.
+        if self._database.waiting.get(self._locked) is self._transactions:
+            del self._database.waiting[self._locked]
+        try:
+            return await self._session.outcome(self._attempt_until_committed())
+        except Exception:  # A bug must not leave the keys locked.
+            self._finish(_BUG)
+            raise
+
+    async def _attempt_until_committed(self) -> list[Any]:
+        """The outcome of each transaction."""
+        clock = self._database.clock
+        lost_races = 0
+        reads: dict[Key, GetResult] | None = None
+        while (
+            lost_races < limits.ISOLATED_ATTEMPTS_MAX
+            and clock.monotonic_ms() - self._began_ms <= limits.ISOLATED_MS_MAX
+        ):
+            reads = reads or await self._read()
+            if any(reads[key].context.clock != seen.clock for key, seen in self._watched.items()):
+                return [WatchedKeyChanged()]
+            workspace = self._workspace(reads)
+            outcomes = await self._run_bodies(workspace)
+            reads = None
+            if workspace.missing_keys or workspace.missing_listings:
+                await self._supply(workspace)
+                continue
+            written_ms = clock.monotonic_ms()
+            result = await commit(self._session, workspace)
+            if result is None:
+                return outcomes
+            if result.done:
+                self._choose_pause(result, lost_races > 0, written_ms)
+                return outcomes
+            lost_races += 1
+            if len(self._keys) == 1 and result.before is not None:
+                reads = {self._keys[0]: result.before}  # The refusal saves a read.
+            await self._session.pause()
+        raise Failed(_CONTENDED)
+
+    async def _read(self) -> dict[Key, GetResult]:
+        async def read(key: Key) -> GetResult:
+            found = await self._session.get(key)
+            self._hold(size_of(found))
+            if self._held_bytes > limits.COMMAND_BYTES_MAX:
+                raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
+            return found
+
+        self._hold(-self._held_bytes)
+        return dict(zip(self._keys, await for_each(self._session, self._keys, read), strict=True))
+
+    def _workspace(self, reads: dict[Key, GetResult]) -> Workspace:
+        database = self._database
+        if len(reads) == 1:
+            ((key, found),) = reads.items()
+            database.backoff.on_read(b":".join(key), found.context.clock, database.clock.monotonic_ms())
+        database.workspaces += 1
+        return Workspace(self._session.store, reads, self._listings, database.clock.wall_ms(), database.workspaces)
+
+    async def _run_bodies(self, workspace: Workspace) -> list[Any]:
+        """If the bodies would block the node for too long, the last ones move to a new batch."""
+        clock, outcomes = self._database.clock, list[Any]()
+        ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+        for transaction in self._transactions:
+            if outcomes and clock.monotonic_ms() > ends_ms:
+                self._start_again(self._transactions[len(outcomes) :])
+                del self._transactions[len(outcomes) :]
+                break
+            inside = transaction.session.fork(workspace)
+            outcomes.append(await inside.outcome(transaction.body(inside)))
+        return outcomes
+
+    async def _supply(self, workspace: Workspace) -> None:
+        """Prepare the keys and listings that the bodies have lacked."""
+        require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need", INTERLEAVED)
+        if workspace.missing_keys and len(self._keys) + len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
+            raise CallerError(f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys")
+        self._keys += workspace.missing_keys
+        for name, lister in workspace.missing_listings.items():
+            self._listings[name] = await lister()
+            if sum([len(key) for keys in self._listings.values() for key in keys]) > limits.SCRIPT_DATA_BYTES_MAX:
+                most = limits.SCRIPT_DATA_BYTES_MAX
+                raise CallerError(f"KEYS finds more than {most} bytes of names; use a narrower pattern")
+
+    def _choose_pause(self, result: PutResult, contended: bool, written_ms: float) -> None:
+        """Another node needs about twice the time of this write for its own read and write."""
+        now_ms, backoff = self._database.clock.monotonic_ms(), self._database.backoff
+        if len(self._keys) == 1 and backoff.on_written(
+            b":".join(self._keys[0]), result.context.clock, contended, now_ms
+        ):
+            self._pause_ms = min(2 * (now_ms - written_ms), limits.COURTESY_PAUSE_MS_MAX)
+
+    def _finish(self, outcomes: list[Any] | Failure) -> None:
+        self._hold(-self._held_bytes)
+        try:
+            if not isinstance(outcomes, Failure):
+                for transaction, outcome in zip(self._transactions, outcomes, strict=True):
+                    if self._session.has_written and not isinstance(outcome, Failure):
+                        transaction.session.has_written = True
+                    transaction.reply(outcome)
+            elif outcomes.kind in ("caller", "wrong type") and len(self._transactions) > 1:
+                # The batch was refused, for example for its size. Each transaction may still succeed alone.
+                for transaction in self._transactions:
+                    self._start_again([transaction], alone=True)
+            else:
+                for transaction in self._transactions:
+                    transaction.reply(outcomes)
+        finally:
+            if self._pause_ms:
+                self._database.scheduler.call_later(self._pause_ms, self._unlock)
+            else:
+                self._unlock()
+
+    def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
+        batch = _Batch(transactions, self._keys, {}, alone)
+        batch._began_ms = self._began_ms
+        batch.start()
+
+    def _unlock(self) -> None:
+        self._database.locks.release(self._locked)
+
+    def _hold(self, size: int) -> None:
+        self._held_bytes += size
+        self._session.hold(size)

@@ -1,0 +1,181 @@
+"""A workspace holds copies of a transaction's keys. Operations use it in place of the node.
+
+It answers immediately, with the code that replicas use (`core.register_values`), so a command means the same inside a
+transaction as outside. Its clock stands still. `reads` and `writes` are all that a commit needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.core.buckets import BucketProperties
+from quorate.core.causality.actor import make_actor
+from quorate.core.causality.dotted_version_vectors import context_of
+from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
+from quorate.core.cells import EXPIRY
+from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
+from quorate.core.record import Actor, Cell, Record
+from quorate.core.register_values import RegisterValue
+from quorate.core.store import (
+    Failure,
+    GetRequest,
+    GetResult,
+    KeysPage,
+    KeysRequest,
+    KeyStore,
+    LifetimeRequest,
+    LifetimeResult,
+    PutRequest,
+    PutResult,
+)
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET, own_expiry
+from quorate.data.transactions.drafts import Draft, put_of, recorded
+
+Lister = Callable[[], Awaitable[list[bytes]]]
+"""Lists the names of keys, outside the transaction."""
+
+_NO_MEMBER: Final = (1 << 16) - 1
+_EPOCHS: Final = 1 << 48
+
+
+class Workspace:
+    """A `KeyStore` and a `Clock` for one attempt at a transaction."""
+
+    def __init__(
+        self,
+        store: KeyStore,
+        reads: Mapping[Key, GetResult],
+        listings: Mapping[Hashable, list[bytes]],
+        now_ms: int,
+        number: int,
+    ) -> None:
+        """`number` differs for each workspace: caches must not confuse the cells that two of them have written."""
+        self.reads = reads
+        self.missing_keys: dict[Key, None] = {}
+        """Keys that were used but not read. The runner reads them, and starts again."""
+        self.missing_listings: dict[Hashable, Lister] = {}
+        """The same for listings."""
+        self._store = store
+        self._listings = listings
+        self._now_ms = now_ms
+        self._hybrid_clock = HybridLogicalClock(0)
+        self._actor = make_actor(_NO_MEMBER, number % _EPOCHS)
+        self._drafts: dict[Key, Draft] = {}
+        """In the order of their first use."""
+        self._savepoints: list[dict[Key, Draft]] = []
+
+    def writes(self) -> list[PutRequest]:
+        """One put for each changed key, on condition that the key is still as it was read."""
+        puts = []
+        for key, draft in self._drafts.items():
+            found = self.reads[key]
+            if draft.written and (put := put_of(key, draft, found, own_expiry(self, key[0], found), self._now_ms)):
+                puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
+        return puts
+
+    def has_written_other_than(self, key: Key) -> bool:
+        return any(draft.written for other, draft in self._drafts.items() if other != key)
+
+    def lacks(self, keys: Iterable[Key]) -> bool:
+        """True if any of these keys was not read. The next attempt has them."""
+        missing = [key for key in keys if key not in self.reads]
+        self.missing_keys.update(dict.fromkeys(missing))
+        return bool(missing)
+
+    def listing(self, name: Hashable, lister: Lister) -> list[bytes] | None:
+        """What `lister` has found. None: it has not run yet; the next attempt has its result."""
+        if name not in self._listings:
+            self.missing_listings[name] = lister
+        return self._listings.get(name)
+
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """Undo the writes of the block if it raises."""
+        before: dict[Key, Draft] = {}
+        self._savepoints.append(before)
+        try:
+            yield
+        except Exception:
+            self._drafts.update(before)
+            raise
+        finally:
+            self._savepoints.pop()
+
+    # As a `KeyStore`.
+
+    def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
+        reply(self._apply(request))
+
+    def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
+        reply(self._apply(request))
+
+    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None:
+        found = self._apply(GetRequest(request.bucket, request.key))
+        if isinstance(found, Failure):
+            reply(found)
+        elif request.strings_only and found.collection is not None:
+            reply(LifetimeResult([], found.collection))
+        else:
+            change = Change(ASSIGN, EXPIRY, request.expiry_ms, request.conditions)
+            result = self._apply(PutRequest(request.bucket, request.key, changes=(change,)))
+            reply(
+                result if isinstance(result, Failure) else LifetimeResult(found.siblings, found.collection, result.done)
+            )
+
+    def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
+        reply(Failure("caller", "a transaction cannot list keys"))
+
+    def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
+        return self._store.bucket_properties(bucket)
+
+    def count(self, event: str) -> None:
+        self._store.count(event)
+
+    # As a `Clock`.
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+    def _apply(self, request: GetRequest | PutRequest) -> Any:
+        key = (request.bucket, request.key)
+        if self.lacks([key]):
+            return Failure("caller", "the key was not read")
+        draft = self._drafts.get(key)
+        if draft is None:
+            found = self.reads[key]
+            draft = self._drafts[key] = Draft(
+                _record_of(found, own_expiry(self, key[0], found)), False, not found.found
+            )
+        ttl_ms = 1000 * self.bucket_properties(request.bucket).ttl
+        value = RegisterValue(self._next_event, self, request.key, draft.record, ttl_ms)
+        result = value.apply(request)
+        if isinstance(request, PutRequest) and value.dot is not None:
+            for before in self._savepoints:
+                before.setdefault(key, draft)
+            self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
+        return result
+
+    def _next_event(self, record: Record | None) -> tuple[Actor, int]:
+        return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)
+
+
+def _record_of(found: GetResult, own_expiry_ms: int) -> Record | None:
+    """A record that reads as `found`."""
+    clock, collection = found.context.clock, found.collection
+    if not clock:
+        return None
+    if collection is None:
+        return Record(clock, found.siblings)
+    cells = collection.cells
+    if collection.expiry_ms:
+        expiry_ms = -collection.expiry_ms if own_expiry_ms == BUCKET else collection.expiry_ms
+        cells = (Cell(EXPIRY, *cells[0].dot, collection.time, expiry_ms), *cells)
+    return Record(clock, [], cells)

@@ -1,0 +1,179 @@
+"""Typed values for those who read or write a key as a whole: JSON, of a media type that names the type.
+
+A hash is `{"field": "value"}`, a list `["element"]`, a set `["member"]`, and a sorted set `{"member": score}`. A
+HyperLogLog is `{"count": 3, "registers": "…"}`, with its registers compressed; the count is for people. Bytes that are
+not UTF-8 become lone surrogates ("\\udcff"), as in Python's file names, so what was exported can be imported again.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from math import isfinite, isnan
+from typing import Any, Final
+
+import msgspec
+
+from quorate.core.buckets import needs_serialised
+from quorate.core.cells import EXPIRY, HASH, HYPERLOGLOG, LIST, LIST_MIDDLE, SET, SORTED_SET, score_of, value_of, values
+from quorate.core.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
+from quorate.core.errors import CallerError
+from quorate.core.hyperloglog import REGISTER_MAX, REGISTERS, estimate
+from quorate.core.limits import CELLS_MAX
+from quorate.core.record import Sibling
+from quorate.core.record_types import CellValue
+from quorate.core.store import Collection, GetResult, PutRequest
+from quorate.data.types.cells import check_cell_name
+
+MEDIA_TYPES: Final = {
+    HASH: "application/vnd.quorate.hash+json",
+    HYPERLOGLOG: "application/vnd.quorate.hyperloglog+json",
+    LIST: "application/vnd.quorate.list+json",
+    SET: "application/vnd.quorate.set+json",
+    SORTED_SET: "application/vnd.quorate.sorted-set+json",
+}
+_KINDS: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
+_encode: Final = msgspec.json.Encoder().encode
+
+
+def siblings_of(result: GetResult) -> list[Sibling]:
+    """What a key holds, with a typed value as a single sibling."""
+    return result.siblings if result.collection is None else [_as_sibling(result.collection)]
+
+
+def _as_sibling(collection: Collection) -> Sibling:
+    kind = collection.cells[0].name[:1]
+    document: Any
+    if kind == HYPERLOGLOG:
+        registers = value_of(collection.cells)
+        assert isinstance(registers, bytes)
+        document = {"count": estimate(registers), "registers": b64encode(zlib.compress(registers)).decode()}
+    elif kind == LIST:
+        document = [_json_value(value) for _, value in values(collection.cells)]
+    else:
+        found = {_text(name): _json_value(value) for name, value in values(collection.cells)}
+        document = list(found) if kind == SET else found
+    last = max(collection.cells, key=lambda cell: cell.time)
+    return Sibling(
+        last.actor,
+        last.counter,
+        collection.time,
+        _json(document),
+        MEDIA_TYPES[kind],
+        expiry_ms=collection.expiry_ms,
+    )
+
+
+def _json(document: Any) -> bytes:
+    try:
+        return _encode(document)
+    except UnicodeEncodeError:
+        return json.dumps(document, separators=(",", ":")).encode()
+
+
+def _json_value(value: CellValue) -> str | float | None:
+    if isinstance(value, bytes):
+        return _text(value)
+    if isinstance(value, float) and not isfinite(value):
+        return str(value)
+    return value
+
+
+def _text(value: bytes) -> str:
+    return value.decode("utf-8", "surrogateescape")
+
+
+def is_typed(content_type: str) -> bool:
+    return content_type in _KINDS
+
+
+def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
+    """The put that replaces all that the key holds by the typed value in `request`. Raises `CallerError`.
+
+    `now_ms` is the time in Unix milliseconds. `serialised`: the bucket has no conflicts, and so it may have lists.
+    """
+    if request.condition and request.operation:
+        raise CallerError("a typed value has no operation id: leave out the condition, or OP and repeated attempts")
+    if request.condition != IF_UNCHANGED and request.context is not None and request.context.clock:
+        raise CallerError(
+            "a typed value replaces all that the key holds: leave out the context, or change single cells"
+        )
+    kind = _KINDS[request.content_type]
+    if kind == LIST and not serialised:
+        raise CallerError(needs_serialised(request.bucket, "lists need", "concurrent changes cannot be merged"))
+    try:
+        document = json.loads(request.value)
+    except (ValueError, RecursionError) as error:
+        raise CallerError(f"the value is not valid {request.content_type}: {error}") from None
+    changes = [Change(CLEAR, kind), *(Change(ASSIGN, kind + name, value) for name, value in _cells(kind, document))]
+    if len(changes) > CELLS_MAX + 1:
+        raise CallerError(f"a collection has at most {CELLS_MAX} members; this one has {len(changes) - 1}")
+    if request.ttl_ms >= 0 and len(changes) > 1:
+        changes.append(Change(ASSIGN, EXPIRY, now_ms + request.ttl_ms if request.ttl_ms else 0))
+    return PutRequest(
+        request.bucket,
+        request.key,
+        context=request.context if request.condition else None,
+        w=request.w,
+        timeout_ms=request.timeout_ms,
+        strict=request.strict,
+        changes=tuple(changes),
+        condition=request.condition,
+    )
+
+
+def _cells(kind: bytes, document: Any) -> Iterator[tuple[bytes, CellValue]]:
+    """Name and value of each cell of a typed value. Raises `CallerError`."""
+    if kind == HYPERLOGLOG:
+        yield b"", _registers(document)
+    elif kind == SET and isinstance(document, list):
+        for member in document:
+            yield _name(member), None
+    elif kind == LIST and isinstance(document, list):
+        for place, element in enumerate(document):
+            yield (LIST_MIDDLE + place).to_bytes(8, "big"), _bytes(element)
+    elif kind not in (SET, LIST) and isinstance(document, dict):
+        for name, value in document.items():
+            yield _name(name), score_of(_score(value)) if kind == SORTED_SET else _bytes(value)
+    else:
+        raise CallerError("a set or list is a JSON array of text, and a hash or sorted set is a JSON object")
+
+
+def _registers(document: Any) -> bytes:
+    """Of a HyperLogLog. What is too much is not decompressed."""
+    try:
+        registers = zlib.decompressobj().decompress(b64decode(document["registers"], validate=True), REGISTERS + 1)
+    except (TypeError, KeyError, ValueError, zlib.error):
+        registers = b""
+    if len(registers) != REGISTERS or max(registers) > REGISTER_MAX:
+        raise CallerError('a HyperLogLog is {"registers": "…"}, exactly as it was read')
+    return registers
+
+
+def _name(text: object) -> bytes:
+    name = _bytes(text)
+    check_cell_name(len(name))
+    return name
+
+
+def _bytes(value: object) -> bytes:
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return str(value).encode()
+    if not isinstance(value, str):
+        raise CallerError(f"fields, members and their values are text or numbers, not {json.dumps(value)[:32]}")
+    try:
+        return value.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        raise CallerError("the text in the value is not valid Unicode") from None
+
+
+def _score(value: object) -> float:
+    try:
+        score = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else None
+    except (ValueError, OverflowError):
+        score = None
+    if score is None or isnan(score):
+        raise CallerError(f"a score is a number, not {json.dumps(value)[:32]}")
+    return score

@@ -1,0 +1,56 @@
+"""Reads and changes the lifetime of a key, never its value. `lifetimes` defines the terms.
+
+A value that is put during a change keeps the lifetime that it was put with.
+"""
+
+from __future__ import annotations
+
+from quorate.core.changes import ALWAYS
+from quorate.core.store import LifetimeRequest
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.lifetimes import NEVER, TTL_MS_MAX
+from quorate.data.session import Failed, Session
+from quorate.data.types import cells, generic, strings
+
+
+async def get(session: Session, key: Key) -> int | None:
+    """When the key expires, or `NEVER`. None: it is absent."""
+    found = await session.get(key)
+    value = found.collection or strings.latest(session.store, found.siblings)
+    return None if value is None else value.expiry_ms
+
+
+async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
+    """A time in the past deletes the key. `conditions` (`core.changes`) are about its present lifetime.
+
+    Returns whether the key exists and meets them.
+    """
+    if conditions:
+        require_no_conflicts(session.store, [key])
+    now_ms = session.now_ms()
+    if expiry_ms <= now_ms and not conditions:
+        return bool(await generic.delete(session, [key]))
+    return await change(session, key, max(1, min(expiry_ms, now_ms + TTL_MS_MAX)), conditions)
+
+
+async def persist(session: Session, key: Key) -> bool:
+    """Returns whether the key had a lifetime."""
+    return await change(session, key, NEVER)
+
+
+async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
+    """Returns whether a lifetime was set or removed."""
+    result = await session.change_lifetime(LifetimeRequest(*key, expiry_ms, conditions=conditions))
+    before = [sibling.expiry_ms for sibling in result.siblings]
+    if result.collection is not None:
+        before.append(result.collection.expiry_ms)
+    return result.done and any(expiry_ms or old for old in before)
+
+
+async def get_and_change(session: Session, key: Key, expiry_ms: int) -> bytes | None:
+    """Change the lifetime of a string, and return its value."""
+    result = await session.change_lifetime(LifetimeRequest(*key, expiry_ms, strings_only=True))
+    if result.collection is not None:
+        raise Failed(cells.WRONG_TYPE)
+    sibling = strings.latest(session.store, result.siblings)
+    return None if sibling is None else sibling.value

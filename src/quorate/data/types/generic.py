@@ -1,0 +1,107 @@
+"""Operations on keys of any type: existence, deletion, copying and renaming."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from quorate.core.cells import COUNTER, EXPIRY, TYPE_NAMES, assigned_again
+from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, WITHDRAW, Change
+from quorate.core.errors import CallerError
+from quorate.core.record import Context
+from quorate.core.store import GetResult, PutRequest
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.lifetimes import BUCKET, carried_expiry, ttl_until
+from quorate.data.session import Failed, Session, size_of
+from quorate.data.types import strings
+
+
+async def type_of(session: Session, key: Key) -> str:
+    """The name that Redis's TYPE uses."""
+    found = await session.get(key)
+    if found.collection is not None:
+        return TYPE_NAMES[found.collection.cells[0].name[:1]]
+    return "string" if found.siblings else "none"
+
+
+async def count_existing(session: Session, keys: Sequence[Key]) -> int:
+    """A key that is named twice counts twice."""
+
+    async def exists(key: Key) -> bool:
+        return (await session.get(key)).found
+
+    return sum(await for_each(session, keys, exists))
+
+
+async def delete(session: Session, keys: Sequence[Key]) -> int:
+    """Returns how many of the keys existed."""
+
+    async def delete_one(key: Key) -> bool:
+        return (await session.put(PutRequest(*key, changes=DELETE))).outcomes == (1,)
+
+    return sum(await for_each(session, list(dict.fromkeys(keys)), delete_one))
+
+
+async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
+    """Copy a value with its content type and lifetime. False: the source is absent, or the target exists."""
+    if source == target:
+        raise CallerError("source and destination objects are the same")
+    found = await session.get_before_write(source)
+    if not found.found:
+        return False
+    if overwrite or session.is_register(target):
+        request = _copied(session, source, found, target)
+        return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
+    session.hold(size_of(found))
+    there = await session.get_before_write(target)
+    return not there.found and (await session.put(_copied(session, source, found, target, there.context))).done
+
+
+async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:
+    """False: the target exists, and must not be overwritten.
+
+    Writes the target first, so the value is never missing. What other clients add to the source meanwhile stays there.
+    """
+    if not overwrite:
+        require_no_conflicts(session.store, [target])
+    found = await session.get_before_write(source)
+    if not found.found:
+        raise CallerError("no such key")
+    if source == target:
+        return overwrite
+    request = replace(_copied(session, source, found, target), condition=ALWAYS if overwrite else IF_ABSENT)
+    if not (await session.put(request)).done:
+        return False
+    session.progress = "the value was copied, but the old key may still exist; repeat the command"
+    try:
+        await session.put(PutRequest(*source, changes=_withdrawn(found)))
+    except Failed as error:
+        if error.failure.kind != "wrong type":  # Otherwise, another client has replaced the source.
+            raise
+    return True
+
+
+def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
+    """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
+    expiry_ms = carried_expiry(session.store, source[0], found, target[0])
+    if found.collection is None:
+        string = strings.latest(session.store, found.siblings)
+        assert string is not None, "the source exists"
+        return PutRequest(
+            *target, string.value, string.content_type, seen, ttl_ms=ttl_until(expiry_ms, session.now_ms())
+        )
+    changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.cells)]
+    if seen is None:
+        changes.insert(0, Change(CLEAR, changes[0].name))
+    if expiry_ms != BUCKET:
+        changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
+    return PutRequest(*target, changes=tuple(changes))
+
+
+def _withdrawn(found: GetResult) -> tuple[Change, ...]:
+    """Removes what was read, and nothing that was added since."""
+    if found.collection is None:
+        return (Change(WITHDRAW, COUNTER, found.siblings[-1].value),)
+    return tuple([Change(WITHDRAW, name, value) for name, value in assigned_again(found.collection.cells)])

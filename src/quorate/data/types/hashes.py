@@ -1,0 +1,45 @@
+"""Hashes. Each field merges separately: of two concurrent values, the later one wins."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import cast
+
+from quorate.core.cells import HASH, cells_of, value_of, values
+from quorate.core.changes import ADDED, IF_ABSENT
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.lifetimes import BUCKET
+from quorate.data.session import Session
+from quorate.data.types import cells
+
+
+async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
+    found = await cells.read(session, key, HASH)
+    named = [cells_of(found, HASH + field) for field in fields]
+    return [cast(bytes, value_of(field)) if field else None for field in named]
+
+
+async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
+    """All fields and their values, ordered by field."""
+    return cast("list[tuple[bytes, bytes]]", values(await cells.read(session, key, HASH)))
+
+
+async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:
+    """Returns how many fields are new."""
+    return (await cells.assign(session, key, HASH, fields)).count(ADDED)
+
+
+async def assign_if_absent(session: Session, key: Key, field: bytes, value: bytes) -> bool:
+    require_no_conflicts(session.store, [key])
+    return ADDED in await cells.assign(session, key, HASH, [(field, value)], IF_ABSENT)
+
+
+async def remove(session: Session, key: Key, fields: Iterable[bytes]) -> int:
+    return await cells.remove(session, key, HASH, fields)
+
+
+async def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
+    """Add to the number in a field. Returns the sum, as `counters.add` does."""
+    total = await cells.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)
+    assert isinstance(total, int | bytes)
+    return total

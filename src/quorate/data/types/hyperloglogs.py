@@ -1,0 +1,43 @@
+"""HyperLogLogs estimate the number of different elements. An element counts once, whichever nodes receive it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from quorate.core.cells import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.core.changes import RAISE, Change
+from quorate.core.hyperloglog import REGISTERS, estimate, registers_of
+from quorate.core.record_types import Cells
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.types import cells
+
+
+async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
+    """True if the key is new, or its estimate may have changed."""
+    return await _raise(session, key, registers_of(elements))
+
+
+async def count(session: Session, keys: Sequence[Key]) -> int:
+    """The estimate for the union of these keys."""
+    return estimate(_merged(await cells.read_all(session, keys, HYPERLOGLOG)))
+
+
+async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
+    keys = [target, *sources]
+
+    async def store(session: Session) -> None:
+        found = await cells.read_all(session, keys, HYPERLOGLOG)
+        await _raise(session, target, _merged(found[1:]))
+
+    await atomically_if_possible(session, keys, store)
+
+
+async def _raise(session: Session, key: Key, registers: bytes) -> bool:
+    return 1 in await cells.change(session, key, [Change(RAISE, HYPERLOGLOG, registers)])
+
+
+def _merged(found: list[Cells]) -> bytes:
+    sketches = [value_of(one) for one in found if one]
+    return greatest_bytes([bytes(REGISTERS), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])

@@ -1,0 +1,155 @@
+"""Lists, in `conflicts=none` buckets.
+
+An element is a cell whose name is its place: a number that grows towards the end. A push adds one cell, and only an
+insertion moves other elements. Two sides of a partition would use the same places, so other buckets have no lists.
+
+A negative index counts from the end. A range includes both ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from quorate.core.cells import LIST, LIST_MIDDLE
+from quorate.core.changes import ASSIGN, REMOVE, Change
+from quorate.core.errors import CallerError
+from quorate.core.record import Cell, Cells
+from quorate.core.store import PutRequest
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically, read_modify_write
+from quorate.data.types import cells
+
+
+async def length(session: Session, key: Key) -> int:
+    return len(await _read(session, key))
+
+
+async def get(session: Session, key: Key, index: int) -> bytes | None:
+    found = await _read(session, key)
+    return _element(found[index]) if -len(found) <= index < len(found) else None
+
+
+async def elements(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
+    found = await _read(session, key)
+    begin, end = _bounds(found, first, last)
+    return [_element(cell) for cell in found[begin:end]]
+
+
+async def positions(session: Session, key: Key, element: bytes, backwards: bool, compared_max: int) -> list[int]:
+    """The indexes of `element` among the first or last `compared_max` elements (0: all)."""
+    found = await _read(session, key)
+    indexes = range(len(found))[:: -1 if backwards else 1][: compared_max or None]
+    return [index for index in indexes if found[index].value == element]
+
+
+@read_modify_write
+async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, only_existing: bool = False) -> int:
+    """Add elements at one end, one after the other. Returns the new length."""
+    found = await _read(session, key)
+    if only_existing and not found:
+        return 0
+    end, step = _place(found[0 if left else -1]) if found else LIST_MIDDLE, -1 if left else 1
+    await _write(session, key, [_assigned(end + step * at, element) for at, element in enumerate(new, 1)])
+    return len(found) + len(new)
+
+
+@read_modify_write
+async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes] | None:
+    """Remove up to `count` elements at one end. None: there is no list."""
+    found = await _read(session, key)
+    taken = (found if left else found[::-1])[:count]
+    await _write(session, key, _removed(taken))
+    return [_element(cell) for cell in taken] if found else None
+
+
+@read_modify_write
+async def assign(session: Session, key: Key, index: int, element: bytes) -> None:
+    found = await _read(session, key)
+    if not -len(found) <= index < len(found):
+        raise CallerError("index out of range" if found else "no such key")
+    await _write(session, key, [_assigned(_place(found[index]), element)])
+
+
+@read_modify_write
+async def trim(session: Session, key: Key, first: int, last: int) -> None:
+    """Keep only a range."""
+    found = await _read(session, key)
+    begin, end = _bounds(found, first, last)
+    await _write(session, key, _removed([*found[:begin], *found[end:]]))
+
+
+@read_modify_write
+async def remove(session: Session, key: Key, element: bytes, count: int) -> int:
+    """Remove `count` equal elements: from the end if it is negative, and all if it is 0. Returns how many."""
+    found = await _read(session, key)
+    equal = [cell for cell in (found[::-1] if count < 0 else found) if cell.value == element][: abs(count) or None]
+    await _write(session, key, _removed(equal))
+    return len(equal)
+
+
+@read_modify_write
+async def insert(session: Session, key: Key, pivot: bytes, element: bytes, after: bool) -> int:
+    """Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
+    found = await _read(session, key)
+    at = next((at for at, cell in enumerate(found) if cell.value == pivot), None)
+    if at is None:
+        return -1 if found else 0
+    following = found[at + after :]
+    place = _place(following[0]) if following else _place(found[-1]) + 1
+    moved = [element, *[_element(cell) for cell in following]]
+    await _write(session, key, [_assigned(place + at, one) for at, one in enumerate(moved)])
+    return len(found) + 1
+
+
+async def move(session: Session, source: Key, target: Key, from_left: bool, to_left: bool) -> bytes | None:
+    """Move one element, and return it. None: the source is empty."""
+
+    async def push_and_remove(session: Session) -> bytes | None:
+        found = await _read(session, source)
+        if not found:
+            return None
+        cell = found[0 if from_left else -1]
+        # Push first: a list that is rotated must not be empty in between, or it would lose its lifetime.
+        await push(session, target, [_element(cell)], to_left)
+        await _write(session, source, _removed([cell]))
+        return _element(cell)
+
+    _require_lists(session, [source, target])
+    return await atomically(session, [source, target], push_and_remove)
+
+
+def _require_lists(session: Session, keys: Sequence[Key]) -> None:
+    require_no_conflicts(session.store, keys, "lists need", "their elements need one order on all nodes")
+
+
+async def _read(session: Session, key: Key) -> Cells:
+    _require_lists(session, [key])
+    return await cells.read(session, key, LIST)
+
+
+async def _write(session: Session, key: Key, changes: list[Change]) -> None:
+    if changes:
+        await session.put(PutRequest(*key, changes=tuple(changes)))
+
+
+def _bounds(found: Cells, first: int, last: int) -> tuple[int, int]:
+    begin = max(0, first + len(found) if first < 0 else first)
+    return begin, max(begin, min(len(found), (last + len(found) if last < 0 else last) + 1))
+
+
+def _place(cell: Cell) -> int:
+    return int.from_bytes(cell.name[1:], "big")
+
+
+def _element(cell: Cell) -> bytes:
+    return cast(bytes, cell.value)
+
+
+def _assigned(place: int, element: bytes) -> Change:
+    return Change(ASSIGN, LIST + place.to_bytes(8, "big"), element)
+
+
+def _removed(found: Sequence[Cell]) -> list[Change]:
+    return [Change(REMOVE, cell.name) for cell in found]

@@ -1,0 +1,57 @@
+"""Removes members that are chosen from a collection, as SPOP and ZPOPMIN do.
+
+In a `conflicts=none` bucket, each member goes to exactly one client. In an always-writable bucket, two clients on
+different nodes can get the same member. Clients of one node choose different members there, so one write can serve them
+all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from typing import Final, TypeVar
+
+from quorate.core.changes import REMOVE, Change
+from quorate.core.record_types import Cells
+from quorate.core.store import Failure
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Session
+from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.types import cells
+
+T = TypeVar("T")
+
+ATTEMPTS_MAX: Final = 100
+_MISSED: Final = Failure("overloaded", "other clients have taken the members that were chosen", [], 10)
+
+
+async def take(
+    session: Session, key: Key, kind: bytes, choose: Callable[[Cells, Set[bytes]], dict[bytes, T]]
+) -> list[T]:
+    """`choose` maps the names of the cells to remove to their results, and skips the names in its second argument."""
+
+    async def attempts(session: Session) -> list[T]:
+        taken = session.database.taken if session.workspace is None else {}
+        for _ in range(ATTEMPTS_MAX):
+            found = await cells.read_before_write(session, key, kind)
+            # If other pops have chosen all members, they may still fail to get them.
+            chosen = choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
+            if not chosen:
+                return []
+            if removed := await _remove(session, key, list(chosen), taken):
+                return [chosen[name] for name in removed]
+        raise Failed(_MISSED)
+
+    return await atomically_if_possible(session, [key], attempts)
+
+
+async def _remove(session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]]) -> list[bytes]:
+    """The names that were still there. They are in `taken` during the write."""
+    others = taken.get(key, frozenset())
+    own = frozenset(names) - others
+    taken[key] = others | own
+    outcomes = await session.outcome(cells.change(session, key, [Change(REMOVE, name) for name in names]))
+    if left := taken.pop(key, frozenset()) - own:
+        taken[key] = left
+    if isinstance(outcomes, Failure):
+        raise Failed(outcomes)
+    return [name for name, removed in zip(names, outcomes, strict=True) if removed]

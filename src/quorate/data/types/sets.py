@@ -1,0 +1,87 @@
+"""Sets. Each member merges separately: if one client adds it while another removes it, it stays."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence, Set
+from functools import reduce
+
+from quorate.core.cells import SET, cells_of, values
+from quorate.core.changes import ADDED
+from quorate.core.limits import CELLS_MAX
+from quorate.core.record_types import Cells
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.types import cells, pops
+
+Members = dict[bytes, None]
+"""A set that keeps its order."""
+Combine = Callable[[Members, Members], Members]
+
+
+async def members(session: Session, key: Key) -> list[bytes]:
+    return [member for member, _ in values(await cells.read(session, key, SET))]
+
+
+async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
+    """Returns how many members are new."""
+    return (await cells.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
+
+
+async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
+    return await cells.remove(session, key, SET, members)
+
+
+async def pop(session: Session, key: Key, count: int) -> list[bytes]:
+    """Remove up to `count` random members."""
+
+    def choose(found: Cells, taken: Set[bytes]) -> dict[bytes, bytes]:
+        free = tuple([cell for cell in found if cell.name not in taken]) if taken else found
+        return {name: name[1:] for name in cells.random_names(session, free, min(count, CELLS_MAX))}
+
+    return await pops.take(session, key, SET, choose)
+
+
+async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
+    """Returns whether the source had the member. Adds it to the target first, so it is never in neither set."""
+    cells.check_cell_name(len(member))
+    found = await cells.read_before_write(session, source, SET)
+    if not found:
+        return False
+    present = bool(cells_of(found, SET + member))
+    if not present or source == target:
+        await cells.read_before_write(session, target, SET)  # A target of another type is still an error.
+        return present
+    await add(session, target, [member])
+    session.progress = "the member was added, but may still be in the old set; repeat the command"
+    await remove(session, source, [member])
+    return True
+
+
+def intersection(one: Members, other: Members) -> Members:
+    return dict.fromkeys([member for member in one if member in other])
+
+
+def union(one: Members, other: Members) -> Members:
+    return {**one, **other}
+
+
+def difference(one: Members, other: Members) -> Members:
+    return dict.fromkeys([member for member in one if member not in other])
+
+
+async def combined(session: Session, keys: Sequence[Key], combine: Combine) -> list[bytes]:
+    """Combine the sets from the first to the last."""
+    found = await cells.read_all(session, keys, SET)
+    result = reduce(combine, [dict.fromkeys([cell.name[1:] for cell in one]) for one in found])
+    return list(result)
+
+
+async def store_combined(session: Session, target: Key, keys: Sequence[Key], combine: Combine) -> int:
+    """Replace the target by the combined sets. Returns its size."""
+
+    async def store(session: Session) -> int:
+        result = await combined(session, keys, combine)
+        return await cells.replace(session, target, SET, [(member, None) for member in result])
+
+    return await atomically_if_possible(session, [target, *keys], store)

@@ -1,0 +1,186 @@
+"""Sorted sets. Each member merges separately: concurrent increments add up, and the later assigned score wins.
+
+In an always-writable bucket, conditions hold only as far as the coordinator knows, and an operation on a range misses
+members that are added between its read and its write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence, Set
+from functools import reduce
+from itertools import islice
+from math import isnan
+from typing import Final, NamedTuple
+
+from quorate.core.cells import SET, SORTED_SET, score_in, score_of
+from quorate.core.changes import ADDED, ALWAYS, CHANGED
+from quorate.core.limits import CELLS_MAX
+from quorate.core.record_types import Cells
+from quorate.core.sorted_sets import Entry, Place, SortedSet
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
+from quorate.data.types import cells, pops
+
+
+async def read(session: Session, key: Key) -> SortedSet:
+    return _ranked(session, key, await cells.read(session, key, SORTED_SET))
+
+
+async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
+    found = SortedSet(await cells.read(session, key, SORTED_SET))
+    return [found.score(member) for member in members]
+
+
+def _ranked(session: Session, key: Key, found: Cells) -> SortedSet:
+    """Reuses the order from the previous read of a large set."""
+    return session.database.sorted_sets.read(b":".join(key), found)
+
+
+async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
+    """Returns how many members are new, and how many others have a new score."""
+    outcomes = await cells.assign(session, key, SORTED_SET, _members(entries), conditions)
+    return outcomes.count(ADDED), outcomes.count(CHANGED)
+
+
+async def add(
+    session: Session, key: Key, member: bytes, amount: float, conditions: int = ALWAYS, expiry_ms: int = BUCKET
+) -> float | None:
+    """Add to a score. Returns the new score, or None if the conditions are not met."""
+    score = await cells.add(session, key, SORTED_SET + member, score_of(amount), conditions, expiry_ms)
+    return None if score is None else score_in(score)
+
+
+async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
+    return await cells.remove(session, key, SORTED_SET, members)
+
+
+async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
+    """Remove up to `count` members with the lowest or highest scores."""
+
+    def choose(found: Cells, taken: Set[bytes]) -> dict[bytes, Entry]:
+        ranked = _ranked(session, key, found).ranked
+        free = (entry for entry in (reversed(ranked) if highest else ranked) if SORTED_SET + entry[1] not in taken)
+        return {SORTED_SET + entry[1]: entry for entry in islice(free, min(count, CELLS_MAX))}
+
+    return await pops.take(session, key, SORTED_SET, choose)
+
+
+def _members(entries: Iterable[Entry]) -> list[cells.Member]:
+    return [(member, score_of(score)) for score, member in entries]
+
+
+# Ranges.
+
+
+class ByRank(NamedTuple):
+    """Both ends are included. Negative ranks count from the end."""
+
+    first: int
+    last: int
+    reverse: bool = False
+
+    def of(self, found: SortedSet) -> list[Entry]:
+        ranked = found.ranked
+        count = len(ranked)
+        low = max(self.first + count if self.first < 0 else self.first, 0)
+        high = min(self.last + count if self.last < 0 else self.last, count - 1)
+        if low > high:
+            return []
+        return ranked[count - 1 - high : count - low][::-1] if self.reverse else ranked[low : high + 1]
+
+
+class Between(NamedTuple):
+    """Between two scores or two names. A negative `limit` is none."""
+
+    low: Place
+    high: Place
+    by_name: bool = False
+    reverse: bool = False
+    offset: int = 0
+    limit: int = -1
+
+    def of(self, found: SortedSet) -> list[Entry]:
+        if self.offset < 0:
+            return []
+        entries = (found.between_names if self.by_name else found.between_scores)(self.low, self.high)
+        if self.reverse:
+            entries.reverse()
+        return entries[self.offset :] if self.limit < 0 else entries[self.offset : self.offset + self.limit]
+
+
+Range = ByRank | Between
+
+
+@read_modify_write
+async def remove_range(session: Session, key: Key, chosen: Range) -> int:
+    entries = chosen.of(SortedSet(await cells.read_before_write(session, key, SORTED_SET)))
+    return await remove(session, key, [member for _, member in entries]) if entries else 0
+
+
+async def store_range(session: Session, target: Key, source: Key, chosen: Range) -> int:
+    """Replace the target by a range of the source. Returns its size."""
+
+    async def store(session: Session) -> int:
+        entries = chosen.of(SortedSet(await cells.read_before_write(session, source, SORTED_SET)))
+        return await cells.replace(session, target, SORTED_SET, _members(entries))
+
+    return await atomically_if_possible(session, [target, source], store)
+
+
+# Combining several keys. A plain set counts as a sorted set whose scores are all 1.
+
+COMBINABLE: Final = SET + SORTED_SET
+Scores = dict[bytes, float]
+Aggregate = Callable[[float, float], float]
+Combine = Callable[[Scores, Scores, Aggregate], Scores]
+
+
+def total(one: float, other: float) -> float:
+    return _number(one + other)
+
+
+def _number(value: float) -> float:
+    """Infinities that cancel each other give 0, as in Redis."""
+    return 0.0 if isnan(value) else value
+
+
+def union(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
+    return one | {member: aggregate(one[member], score) if member in one else score for member, score in other.items()}
+
+
+def intersection(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
+    return {member: aggregate(score, other[member]) for member, score in one.items() if member in other}
+
+
+def difference(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
+    return {member: score for member, score in one.items() if member not in other}
+
+
+class Combination(NamedTuple):
+    """Multiply the scores of each key by its weight, and combine the keys from the first to the last."""
+
+    keys: Sequence[Key]
+    weights: Sequence[float]
+    combine: Combine
+    aggregate: Aggregate = total
+
+
+async def combined(session: Session, how: Combination) -> list[Entry]:
+    """In no particular order."""
+    weighted = [
+        {member: _number(weight * score) for score, member in SortedSet(found).entries()}
+        for found, weight in zip(await cells.read_all(session, how.keys, COMBINABLE), how.weights, strict=True)
+    ]
+    result = reduce(lambda one, other: how.combine(one, other, how.aggregate), weighted)
+    return [(score, member) for member, score in result.items()]
+
+
+async def store_combined(session: Session, target: Key, how: Combination) -> int:
+    """Replace the target by the combination. Returns its size."""
+
+    async def store(session: Session) -> int:
+        return await cells.replace(session, target, SORTED_SET, _members(await combined(session, how)))
+
+    return await atomically_if_possible(session, [target, *how.keys], store)

@@ -1,0 +1,191 @@
+"""Strings. A reader that wants one value gets the latest sibling, which is the same on every node.
+
+Conditions need a `conflicts=none` bucket: elsewhere, two concurrent writers could both succeed. In an always-writable
+bucket, an operation that reads and then writes leaves a concurrent value as a sibling.
+
+`ttl_ms` is as in `lifetimes`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE
+from quorate.core.changes import ALWAYS, ASSIGN, EXCHANGE, IF_ABSENT, IF_PRESENT, Change
+from quorate.core.errors import CallerError
+from quorate.core.limits import COMMAND_BYTES_MAX
+from quorate.core.record import Sibling
+from quorate.core.store import GetResult, KeyStore, PutRequest
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.lifetimes import BUCKET, carried_expiry, expiry_after, ttl_until
+from quorate.data.session import Session
+from quorate.data.transactions.runner import read_modify_write
+from quorate.data.types import cells
+
+Test = Callable[[bytes | None], bool]
+"""A condition on the present value. None: the key is absent."""
+
+
+def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
+    """The sibling that stands for the key. A metric counts how often there were several."""
+    if len(siblings) > 1:
+        store.count("resp_get_conflict")
+    return siblings[-1] if siblings else None
+
+
+def _value(session: Session, found: GetResult) -> bytes | None:
+    """Fails if the key has another type."""
+    cells.of_type(found, COUNTER)
+    sibling = latest(session.store, found.siblings)
+    return None if sibling is None else sibling.value
+
+
+async def get(session: Session, key: Key) -> bytes | None:
+    return _value(session, await session.get(key))
+
+
+async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
+    """A key of another type counts as absent."""
+    total_bytes = 0
+
+    async def get_one(key: Key) -> bytes | None:
+        nonlocal total_bytes
+        sibling = latest(session.store, (await session.get(key)).siblings)
+        if sibling is None:
+            return None
+        total_bytes += len(sibling.value)
+        if total_bytes > COMMAND_BYTES_MAX:
+            raise CallerError(f"the values have more than {COMMAND_BYTES_MAX} bytes; ask for fewer keys")
+        session.hold(len(sibling.value))
+        return sibling.value
+
+    return await for_each(session, keys, get_one)
+
+
+async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
+    """Both ends are included. Negative ones count from the end of the value."""
+    value = await get(session, key) or b""
+    if last < first < 0:
+        return b""
+    first, last = [max(0, at + len(value) if at < 0 else at) for at in (first, last)]
+    return value[first : last + 1]
+
+
+async def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> bool:
+    """Replace whatever the key holds. `condition`: `IF_ABSENT` or `IF_PRESENT`. Returns whether it was met."""
+    _check(session, key, value, condition != ALWAYS)
+    return (await session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition))).done
+
+
+async def put_many(session: Session, values: Mapping[Key, bytes]) -> None:
+    for value in values.values():
+        session.database.check_value(value)
+    size = sum(map(len, values.values()))
+    session.hold(size)
+
+    async def put_one(key: Key) -> None:
+        session.hold(-len(values[key]))  # The put counts it from here on.
+        await put(session, key, values[key])
+
+    await for_each(session, list(values), put_one)
+
+
+async def exchange(
+    session: Session, key: Key, value: bytes | None, ttl_ms: int = BUCKET, condition: int = ALWAYS
+) -> bytes | None:
+    """Replace the string, or delete it if `value` is None. Returns the old value, also if the condition is not met."""
+    _check(session, key, value or b"", condition != ALWAYS)
+    changes = [Change(EXCHANGE, b"", value)]
+    if ttl_ms != BUCKET:
+        changes.append(Change(ASSIGN, EXPIRY, expiry_after(ttl_ms, session.now_ms())))
+    result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
+    if result.before is not None:
+        return _value(session, result.before)
+    old = result.outcomes[0]
+    assert old is None or isinstance(old, bytes)
+    return old
+
+
+class SetOptions(NamedTuple):
+    """The options of Redis's SET."""
+
+    ttl_ms: int = BUCKET
+    keep_lifetime: bool = False
+    condition: int = ALWAYS
+    test: Test | None = None
+    get: bool = False
+    """Return the old value."""
+
+
+async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
+    """Returns the old value if the options ask for it, or else whether the value was written."""
+    _check(session, key, value, options.condition != ALWAYS or options.test is not None)
+    if options.test is not None or (options.keep_lifetime and options.condition != IF_ABSENT):
+        return await _put_after_read(session, key, value, options)
+    if options.get:
+        return await exchange(session, key, value, options.ttl_ms, options.condition)
+    return await put(session, key, value, options.ttl_ms, options.condition)
+
+
+@read_modify_write
+async def _put_after_read(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
+    found = await session.get_before_write(key)
+    old = _value(session, found) if options.get or options.test else None
+    if (options.condition == IF_PRESENT and not found.found) or (options.test and not options.test(old)):
+        return old if options.get else False
+    ttl_ms = _kept_ttl(session, key, found) if options.keep_lifetime else options.ttl_ms
+    return await (exchange if options.get else put)(session, key, value, ttl_ms)
+
+
+@read_modify_write
+async def delete_if(session: Session, key: Key, test: Test) -> bool:
+    require_no_conflicts(session.store, [key])
+    old = await get(session, key)
+    if old is None or not test(old):
+        return False
+    await session.put(PutRequest(*key, delete=True))
+    return True
+
+
+async def append(session: Session, key: Key, suffix: bytes) -> int:
+    """Returns the new length."""
+    return await _edit(session, key, lambda value: value + suffix, creates=True)
+
+
+async def set_range(session: Session, key: Key, offset: int, patch: bytes) -> int:
+    """Overwrite a part of the value, which is padded with zeros up to `offset`. Returns the new length."""
+    end, most = offset + len(patch), session.database.value_bytes_max
+    if patch and end > most:
+        raise CallerError(f"a value has at most {most} bytes; this one would have {end}")
+
+    def patched(value: bytes) -> bytes:
+        return value[:offset].ljust(offset, b"\0") + patch + value[end:] if patch else value
+
+    return await _edit(session, key, patched, creates=bool(patch))
+
+
+@read_modify_write
+async def _edit(session: Session, key: Key, edit: Callable[[bytes], bytes], creates: bool) -> int:
+    """Keeps the lifetime and the content type. `creates`: also write if the key is absent."""
+    found = await session.get_before_write(key)
+    old = _value(session, found)
+    value = edit(old or b"")
+    if creates if old is None else value != old:
+        session.database.check_value(value)
+        content_type = found.siblings[-1].content_type if found.siblings else ""
+        if content_type == NUMBER_TYPE:
+            content_type = ""  # An edited number is unlikely to be JSON.
+        await session.put(PutRequest(*key, value, content_type, found.context, ttl_ms=_kept_ttl(session, key, found)))
+    return len(value)
+
+
+def _kept_ttl(session: Session, key: Key, found: GetResult) -> int:
+    return ttl_until(carried_expiry(session.store, key[0], found, key[0]), session.now_ms())
+
+
+def _check(session: Session, key: Key, value: bytes, conditional: bool) -> None:
+    session.database.check_value(value)
+    if conditional:
+        require_no_conflicts(session.store, [key])

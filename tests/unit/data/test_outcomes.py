@@ -1,0 +1,101 @@
+"""A command that fails reports "not done" only if it has changed nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from quorate.core.store import Failure, PutRequest
+from quorate.core.users import Account, User
+from quorate.data.database import Database
+from quorate.data.session import Options, Session
+from quorate.data.types import generic, strings
+from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
+from tests.unit.isolated_sessions import Client, Clients
+
+SETUP = [("SET", "a", 1), ("SET", "b", 2), ("SADD", "s", "m"), ("SADD", "t", "n"), ("RPUSH", "l", "e")]
+NAMES = ("a", "b", "c", "s", "t", "l", "k")
+COMMANDS = [
+    [("FLUSHALL",)],
+    [("FLUSHDB",)],
+    [("DEL", "a", "b", "s")],
+    [("MSET", "a", 3, "b", 4, "c", 5)],
+    [("RENAME", "a", "c")],
+    [("RENAMENX", "s", "c")],
+    [("COPY", "s", "c")],
+    [("SMOVE", "s", "t", "m")],
+    [("LMOVE", "l", "k", "LEFT", "LEFT")],
+    [("SUNIONSTORE", "c", "s", "t")],
+    [("ZUNIONSTORE", "c", 2, "s", "t")],
+    [("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])", 2, "a", "b")],
+    [("WATCH", "a"), ("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",)],
+]
+
+
+def contents(client: Client) -> list[Any]:
+    return [client.call("KV.GET", name)[1] for name in NAMES]
+
+
+@pytest.mark.parametrize("commands", COMMANDS, ids=lambda commands: commands[0][0])
+def test_whichever_request_fails_the_reply_is_true(
+    commands: list[tuple[Any, ...]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for healthy in count():
+        clients = Clients(3)
+        client, node, requests = clients.client(), clients.cluster.nodes[1], count()
+        client.together(*SETUP)
+        before = contents(client)
+        client.together(*commands[:-1])
+
+        def failing(ask: Callable[..., None], healthy: int = healthy, requests: Any = requests) -> Callable[..., None]:
+            down = Failure("unavailable", "no quorum")
+            return lambda request, done: ask(request, done) if next(requests) < healthy else done(down)
+
+        store = type("Failing", (), {"__getattr__": lambda _, name, node=node: getattr(node, name)})()
+        store.get, store.put, store.keys = failing(node.get), failing(node.put), failing(node.keys)
+        with monkeypatch.context() as patch:
+            patch.setattr(client.connection, "store", store)
+            reply = str(client.call(*commands[-1]))
+        if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):
+            break
+        assert reply.startswith("UNKNOWN") == (contents(client) != before), (healthy, reply)
+    assert healthy > 0 and contents(client) != before
+
+
+def test_a_script_that_exceeds_its_limits_changes_nothing() -> None:
+    client = Clients().client()
+    assert "too long" in client.call("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "a")
+    assert client.call("EXISTS", "a") == 0
+
+
+def test_a_command_that_fails_in_a_transaction_changes_nothing() -> None:
+    client = Clients().client()
+    client.together(("RPUSH", "l", "e"), ("SET", "a", 1))
+    replies = client.together(("MULTI",), ("LMOVE", "l", "a", "LEFT", "LEFT"), ("RPUSH", "l", "f"), ("EXEC",))[-1]
+    assert replies[0].startswith("WRONGTYPE") and replies[1] == 2
+
+
+def database() -> tuple[Database, FakeStore, FakeClock]:
+    clock = FakeClock()
+    store = FakeStore(clock)
+    return Database(store, clock, FakeScheduler(), lambda: 0.0), store, clock
+
+
+def test_a_session_checks_rights_whatever_its_front_end_has_done() -> None:
+    data, store, _ = database()
+    results: list[Any] = []
+    session = Session(data, Account("shop", User(write=("carts",))))
+    session.run(strings.get(session, (b"staff", b"k")), results.append)
+    session.run(generic.delete(session, [(b"staff", b"k")]), results.append)
+    assert [result.kind for result in results] == ["caller", "caller"] and not store.requests
+
+
+def test_each_request_gets_the_time_that_is_left() -> None:
+    data, store, clock = database()
+    session = Session(data, options=Options(timeout_ms=100))
+    clock.monotonic += 30
+    session.run(session.put(PutRequest(b"b", b"k", b"v")), lambda _: None)
+    assert store.requests[-1].timeout_ms == 70

@@ -1,0 +1,134 @@
+"""Typed values as JSON: what was read can be written again."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Any
+from zlib import compress
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.client.wire.collection_commands import MapCommands
+from quorate.core.cells import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
+from quorate.core.changes import ASSIGN, CLEAR, Change
+from quorate.core.errors import CallerError
+from quorate.core.hyperloglog import REGISTERS, registers_of
+from quorate.core.record_types import Cell, Context
+from quorate.core.store import Collection, GetResult, PutRequest
+from quorate.data.typed_values import MEDIA_TYPES, siblings_of, typed_put
+
+ACTOR = 1 << 48
+VALUES = {HASH: st.binary(), SET: st.none(), SORTED_SET: st.floats(allow_nan=False).map(score_of)}
+
+
+def result_of(kind: bytes, found: dict[bytes, Any]) -> GetResult:
+    cells = [Cell(kind + name, ACTOR, 7, 5 << 16, value) for name, value in sorted(found.items())]
+    return GetResult(Context({ACTOR: 7}), [], Collection(tuple(cells), 0, 5 << 16))
+
+
+def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
+    return typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, serialised=True)
+
+
+@given(st.sampled_from([HASH, SET, SORTED_SET]), st.data())
+def test_what_was_read_can_be_written(kind: bytes, data: st.DataObject) -> None:
+    found = data.draw(st.dictionaries(st.binary(), VALUES[kind], min_size=1, max_size=5))
+    result = result_of(kind, found)
+    (sibling,) = siblings_of(result)
+    clear, *changes = put_of(sibling.content_type, sibling.value).changes
+    assert clear.action == CLEAR
+    assert result.collection is not None
+    expected = [Change(ASSIGN, name, value) for name, value in assigned_again(result.collection.cells)]
+    assert sorted(changes, key=lambda change: change.name) == expected
+
+
+def test_a_hyperloglog_can_be_written_again() -> None:
+    for elements, size_max in ((3, 120), (100_000, 12_000)):
+        registers = registers_of(b"%d" % number for number in range(elements))
+        (sibling,) = siblings_of(result_of(HYPERLOGLOG, {b"": registers}))
+        assert put_of(sibling.content_type, sibling.value).changes[1] == Change(ASSIGN, HYPERLOGLOG, registers)
+        assert msgspec.json.decode(sibling.value)["count"] == pytest.approx(elements, rel=0.03)
+        assert len(sibling.value) < size_max
+
+
+@pytest.mark.parametrize("registers", [b"", bytes(REGISTERS - 1), bytes(REGISTERS * 100), b"\xff" * REGISTERS])
+def test_what_is_no_hyperloglog_is_refused(registers: bytes) -> None:
+    document = {"registers": b64encode(compress(registers)).decode()}
+    with pytest.raises(CallerError, match="exactly as it was read"):
+        put_of(MEDIA_TYPES[HYPERLOGLOG], msgspec.json.encode(document))
+
+
+def test_a_lifetime_goes_with_it() -> None:
+    hash_type = MEDIA_TYPES[HASH]
+    assert put_of(hash_type, b'{"a":1}', ttl_ms=500).changes[1:] == (
+        Change(ASSIGN, HASH + b"a", b"1"),
+        Change(ASSIGN, EXPIRY, 1_500),
+    )
+    assert put_of(hash_type, b'{"a":1}', ttl_ms=0).changes[-1] == Change(ASSIGN, EXPIRY, 0)
+    assert len(put_of(hash_type, b'{"a":1}').changes) == 2, "the bucket's lifetime counts"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (HASH, b"{"),
+        (HYPERLOGLOG, b'"abc"'),
+        (HYPERLOGLOG, b'{"registers": "a"}'),
+        (HYPERLOGLOG, b'{"registers": 5}'),
+        (HYPERLOGLOG, b'{"registers": "AAAA"}'),
+        (HASH, b'["a"]'),
+        (HASH, b'{"a": [1]}'),
+        (HASH, b'{"a": true}'),
+        (HASH, b'{"a": "\\ud800"}'),
+        (SET, b'{"a": 1}'),
+        (SET, b"[null]"),
+        (SET, b'"' + b"x" * 70_000 + b'"'),
+        (SORTED_SET, b'{"a": "high"}'),
+        (SORTED_SET, b'{"a": NaN}'),
+        (SORTED_SET, b"[" * 100_000),
+    ],
+)
+def test_what_is_no_typed_value_is_refused(kind: bytes, value: bytes) -> None:
+    with pytest.raises(CallerError):
+        put_of(MEDIA_TYPES[kind], value)
+
+
+json_values = st.recursive(
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | st.floats(allow_nan=False, allow_infinity=False)
+    | st.text(st.characters(codec="utf-8")),
+    lambda inner: st.lists(inner, max_size=3),
+    max_leaves=4,
+)
+
+
+@given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
+def test_values_of_a_map_come_back_as_they_were(value: Any) -> None:
+    commands = MapCommands(b"b", "k")
+    data = commands._data(value)
+    assert commands._value(data) == value
+    assert type(commands._value(data)) is type(value)
+
+
+def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
+    commands = MapCommands(b"b", "k")
+    assert [commands._data(value) for value in ("red", 3, 0.5, {"a": 1})] == [b"red", b"3", b"0.5", b'{"a":1}']
+    assert commands._data("3") == b'"3"'
+    with pytest.raises(CallerError, match="pass a codec"):
+        commands._data(b"red")
+
+
+def test_the_json_of_a_hash_is_for_people() -> None:
+    (sibling,) = siblings_of(result_of(HASH, {b"name": "Jürgen".encode(), b"visits": b"3"}))
+    assert msgspec.json.decode(sibling.value) == {"name": "Jürgen", "visits": "3"}
+
+
+def test_a_list_needs_a_bucket_without_conflicts() -> None:
+    request = PutRequest(b"b", b"k", b"[]", "application/vnd.quorate.list+json")
+    with pytest.raises(CallerError, match="lists need a conflicts=none bucket"):
+        typed_put(request, 1_000, serialised=False)
