@@ -90,6 +90,14 @@ class DamagedRecord(StorageError):
     """A stored record does not match its checksum. It is never returned; the replica counts as not having it."""
 
 
+class DamagedBlock(DamagedRecord):
+    """A block of the store in `path` does not match its checksum."""
+
+    def __init__(self, message: str, path: object) -> None:
+        super().__init__(message)
+        self.path = str(path)
+
+
 class StartupError(QuorateError):
     """A node cannot start; the message names the cause and the next step."""
 

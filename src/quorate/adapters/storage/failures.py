@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import DamagedRecord, StartupError, StorageError
+from quorate.core.errors import DamagedBlock, StartupError, StorageError
 
 _ADVICE: Final = {
     errno.ENOSPC: "free some space, then restart the node",
@@ -51,9 +51,10 @@ def explain(error: Exception) -> str:
 def read_error(path: Path, error: Exception) -> StorageError:
     """For a failed get or scan; corruption is `DamagedRecord`, which does not mean that the disk as a whole fails."""
     if is_corruption(error):
-        return DamagedRecord(
+        return DamagedBlock(
             f"a stored block in {path} is damaged and counts as missing: {error}. Repair brings back what was in it; if"
-            " that keeps the node from starting, move the directory away and start the node with an empty one"
+            " that keeps the node from starting, move the directory away and start the node with an empty one",
+            path,
         )
     return StorageError(f"cannot read from {path}: {explain(error)}")
 

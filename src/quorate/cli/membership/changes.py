@@ -123,11 +123,11 @@ def weight_command(name: str, weight: int, **how: Any) -> int:
     return _change({"kind": "weight", "node": name, "weight": weight}, **how)
 
 
-@click.command("relocate", epilog="\b\nExample:\n  quorate relocate n2 --zone b")
+@click.command("relocate", epilog="\b\nExamples:\n  quorate relocate n2 --zone b\n  quorate relocate --region eu")
 @click.argument("name", metavar="NODE", required=False)
 @click.option("--host", default="", help="The node's new host.")
 @click.option("--zone", default="", help="The node's new zone.")
-@click.option("--region", hidden=True)
+@click.option("--region", help="Instead of NODE: name the region of the nodes that have none yet.")
 @_change_options
 def relocate_command(name: str | None, host: str, zone: str, region: str | None, **how: Any) -> int:
     """Change the host or zone of NODE.

@@ -44,7 +44,7 @@ class _BackupGroup(click.Group):
     "backup",
     cls=_BackupGroup,
     context_settings={"ignore_unknown_options": True},
-    subcommand_metavar="DEST [--keep K] | COMMAND DEST",
+    subcommand_metavar="DEST [--keep N] | COMMAND DEST",
     epilog="\b\nExamples:\n  quorate backup /backups --keep 7\n  quorate backup list /backups --json\n"
     "  quorate backup verify /backups",
 )
@@ -62,9 +62,11 @@ def backup_command() -> None:
     epilog="\b\nExample:\n  quorate backup /backups --keep 7",
 )
 @folder_argument
-@click.option("--keep", type=click.IntRange(1, KEEP_MAX), help="Afterwards, remove all backups but the latest K.")
+@click.option(
+    "--keep", type=click.IntRange(1, KEEP_MAX), metavar="N", help="Afterwards, remove all backups but the latest N."
+)
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
-@click.option("--region", help="Copy only the nodes in this region. They have all data.")
+@click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
 @node_options
 def create_command(
     folder: Path, keep: int | None, full: bool, region: str | None, node: str, password: str | None, as_json: bool

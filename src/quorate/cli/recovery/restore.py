@@ -26,7 +26,7 @@ from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.restored_properties import restore_properties
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, Unavailable
+from quorate.core.errors import CallerError, DamagedBlock, DamagedRecord, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.core.limits import (
@@ -93,12 +93,19 @@ def restore_command(
     with ClusterLink(node, password) as link:
         restore_properties(backup.newest.cluster().buckets, source, target, empty, link)
         has_users = bool(link.question("KV.USERS"))
-    loader = _Loader(BackupReader(backup, source), target, Patience())
     try:
-        asyncio.run(loader.run(node, password))
-    except (Unavailable, KeyboardInterrupt):
-        click.echo(f"{loader.count} keys were restored. To continue, run the same command with --merge", err=True)
-        raise
+        loader = _Loader(BackupReader(backup, source), target, Patience())
+        try:
+            asyncio.run(loader.run(node, password))
+        except (Unavailable, KeyboardInterrupt):
+            click.echo(f"{loader.count} keys were restored. To continue, run the same command with --merge", err=True)
+            raise
+    except DamagedBlock as error:
+        raise DamagedRecord(
+            f"backup {backup.id} has a damaged file in {error.path}, so the restore is incomplete. Move "
+            f"{Path(error.path).parent} out of the backup, and run the same command with --merge to use the other "
+            "nodes' parts. Or choose another backup with --id"
+        ) from error
     if source and not loader.count:
         raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
     document = {
