@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib.metadata
 import json
+import math
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -22,6 +23,7 @@ from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.cli.sim_story import VIOLATIONS_SHOWN, show_outcome
 from quorate_testing.sim.batch import Difference, run_batch, run_twice
 from quorate_testing.sim.coverage import EXPECTED, LONG_BATCH_RUNS
+from quorate_testing.sim.mixed.features import FEATURES, pair
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.summary import Count, Summary, versions
 
@@ -136,8 +138,24 @@ def _show(summary: Summary) -> None:
         ):
             told = ", ".join(f"{times} {what}" for what, times in _times(counts).items())
             click.echo(f"{name}: {told or 'none'}")
+    if summary.pairs:
+        _show_pairs(summary)
     _show_doubts(summary)
     _show_verdict(summary)
+
+
+def _show_pairs(summary: Summary) -> None:
+    """A triangle with one cell for each pair of features."""
+    counts = {name: count.times for name, count in summary.pairs.items()}
+    judged = ", ".join(f"{count.times:,} {what}" for what, count in sorted(summary.reached.items()))
+    click.echo(judged)
+    if summary.runs == 1:
+        return
+    click.echo("keys on which two features met (· none, 1 at least one, 2 at least ten, 3 at least a hundred, …):")
+    for row, feature in enumerate(FEATURES):
+        times = [counts.get(pair(feature, other), 0) for other in FEATURES[:row]]
+        click.echo(" ".join([*(str(len(str(count))) if count else "·" for count in times), feature]))
+    click.echo(f"{len(counts)} of {math.comb(len(FEATURES), 2)} pairs met")
 
 
 def _show_doubts(summary: Summary) -> None:

@@ -16,6 +16,7 @@ import msgspec
 from quorate._compiled import run_upon_sources
 from quorate.cli.output.tables import show_table, table_of
 from quorate.core.errors import CallerError
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.cell_client import CLIENTS_MAX
@@ -69,6 +70,14 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 
 
 @click.command("sim", epilog="Example: quorate sim --seed 1 --runs 300 --jobs 2")
+@click.option(
+    "--workload",
+    type=click.Choice(["storage", "mixed"]),
+    default="storage",
+    show_default=True,
+    help="storage: puts and gets under every fault. mixed: all types and features on the same keys.",
+)
+@click.option("--level", type=click.IntRange(1, FEATURE_LEVEL_MAX), help="Feature level. By default the highest.")
 @click.option("--seed", type=click.IntRange(0), help="First seed; drawn at random if left out.")
 @click.option("--runs", type=click.IntRange(1, RUNS_MAX), default=1, show_default=True, help="How many seeds.")
 @click.option("--seconds", type=click.FloatRange(1, 86_400), default=60.0, show_default=True, help="Virtual, per run.")
@@ -108,6 +117,7 @@ def sim_command(
     as_json: bool,
     report: Path | None,
     skip: tuple[str, ...],
+    level: int | None,
     nodes: int | None,
     regions: int | None,
     clients: int | None,
@@ -119,7 +129,7 @@ def sim_command(
     Each run is a cluster of real nodes on virtual time, with a network, disks, clocks and faults drawn from its seed.
     The same seed and options give the same trace hash on every machine. Exit code 1: a check failed.
     """
-    counts = {"nodes": nodes, "regions": regions, "clients": clients, "cell_clients": cell_clients}
+    counts = {"level": level, "nodes": nodes, "regions": regions, "clients": clients, "cell_clients": cell_clients}
     chosen = {name: count or 0 for name, count in counts.items()}
     options = msgspec.convert({**settings, **chosen, "skipped": skip}, SimOptions)
     _check_modes(seed, runs, trace, shrink, twice, as_json, report, bool(about or only))

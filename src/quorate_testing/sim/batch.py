@@ -16,7 +16,7 @@ from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.replay import replay_command
-from quorate_testing.sim.run import Simulation, quiet_logs, run
+from quorate_testing.sim.run import quiet_logs, run, simulation_of
 from quorate_testing.sim.workers import WorkerLost, Workers
 
 __all__ = ["Difference", "Task", "replay_command", "run_batch", "run_task", "run_tasks", "run_twice"]
@@ -124,7 +124,7 @@ def events_of(task: Task) -> Events:
         events.append((simulation.trace.digest(), line[:LINE_LENGTH_MAX]))
 
     with quiet_logs(), planted(task[1].mutant):
-        simulation = Simulation(*task, transcript=tell)
+        simulation = simulation_of(*task, transcript=tell)
         simulation.run()
     return events
 

@@ -112,9 +112,13 @@ class Cluster:
         options: NodeOptions | None = None,
         layout: Layout | None = None,
         table: BucketTable | None = None,
+        skew_ms: float = 200.0,
+        level: int = 0,
     ) -> None:
-        """`table`: what buckets declare at first, if that is not `defaults` for all."""
+        """`table`: what buckets declare at first, if that is not `defaults` for all. `skew_ms`: how far a clock may be
+        off. `level`: the feature level; 0 for the highest."""
         self.loop = loop
+        self._skew_ms = skew_ms
         self.defaults = defaults
         self.observer = observer
         self.options = options or NodeOptions()
@@ -128,7 +132,7 @@ class Cluster:
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
-        self.founding = to_value(metadata.at_level(FEATURE_LEVEL_MAX), 0)
+        self.founding = to_value(metadata.at_level(level or FEATURE_LEVEL_MAX), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
         self.network = Network(loop, streams, trace, [])
@@ -193,7 +197,7 @@ class Cluster:
         clock = MachineClock(
             self.loop,
             rate=1.0 + rng.uniform(-200e-6, 200e-6),
-            wall_offset_ms=rng.uniform(-200.0, 200.0),
+            wall_offset_ms=rng.uniform(-self._skew_ms, self._skew_ms),
             monotonic_offset_ms=rng.uniform(0.0, 1e9),
         )
         disk = Disk(self.loop, self._streams.stream("disk", number), self.observer.of_member(number))

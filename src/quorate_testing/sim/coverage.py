@@ -94,7 +94,7 @@ def injected(faults: Mapping[str, int]) -> int:
 
 def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
     """The expected states that a long batch with every kind of fault never came to; none if it was not such a one."""
-    if runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
+    if options.workload == "mixed" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
         return []
     reached = set(states)
     return [state for state in EXPECTED if state not in reached]
@@ -105,6 +105,8 @@ def idle_reason(outcome: Outcome, options: SimOptions) -> str:
     acknowledged = _times(ACKNOWLEDGED, outcome.operations)
     if acknowledged < OPERATIONS_MIN:
         return f"only {acknowledged} operations were acknowledged"
+    if options.workload == "mixed":
+        return ""  # Some seeds have no faults on purpose.
     if options.faults and not injected(outcome.faults):
         return "no fault happened although faults were enabled"
     if options.faults and not any(times for name, times in outcome.reached.items() if name not in PLAIN):

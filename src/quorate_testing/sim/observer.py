@@ -26,7 +26,9 @@ from quorate_testing.sim.history import Violation, WriteEntry, covers, same_even
 class Observer:
     """Dots by key, and their writes. `violations` collects what must not be."""
 
-    def __init__(self) -> None:
+    def __init__(self, judges: bool = True) -> None:
+        """`judges`: False if it only passes writes on to `on_write`."""
+        self._judges = judges
         self.dots: dict[bytes, dict[Dot, Sibling]] = {}
         self.violations: list[Violation] = []
         self.lifetimes_changed: dict[tuple[bytes, Dot], bool] = {}
@@ -52,6 +54,8 @@ class Observer:
         def observe(space: Space, key: bytes, old: bytes | None, new: bytes | None) -> None:
             if self.on_write is not None:
                 self.on_write(member, space, key, new)
+            if not self._judges:
+                return
             if space == Space.DATA:
                 self._changed(member, key, old, new)
             elif space == Space.HINTS:

@@ -6,6 +6,8 @@ chooses (`swarm.py`).
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from quorate.core.buckets import Durability
@@ -16,6 +18,10 @@ from quorate_testing.sim.history import Violation
 class SimOptions(msgspec.Struct, frozen=True):
     """What a run depends on besides its seed."""
 
+    workload: Literal["storage", "mixed"] = "storage"
+    """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`)."""
+    level: int = 0
+    """The cluster's feature level; 0: the highest."""
     nodes: int = 0
     """Founding members; 0: the seed chooses."""
     seconds: float = 60.0
@@ -59,6 +65,8 @@ class Outcome(msgspec.Struct, frozen=True):
     """How many members founded the cluster."""
     occurred: list[str] = []
     """Names of the faults that happened, in their order: what `SimOptions.skipped` can leave out."""
+    pairs: dict[str, int] = {}
+    """For each pair of features, the number of keys on which they met. Only in the mixed workload."""
 
     @property
     def ok(self) -> bool:

@@ -17,6 +17,8 @@ SKIPPED_MAX = 100_000
 """More names of faults than any run has; what a range may expand to."""
 _RANGE = re.compile(r"([a-z]+)(\d{1,6})(?:-([a-z]*)(\d{1,6}))?")
 _DIRECT = (
+    "workload",
+    "level",
     "nodes",
     "regions",
     "seconds",

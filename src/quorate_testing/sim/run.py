@@ -30,6 +30,7 @@ from quorate_testing.sim.fence_check import FenceCheck
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.judgement import Judge
 from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
@@ -80,7 +81,13 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
     """Simulate one cluster; `transcript` takes a line for each event. Never raises for what a node does."""
     options = options or SimOptions()
     with quiet_logs(), planted(options.mutant):
-        return Simulation(seed, options, transcript).run()
+        return simulation_of(seed, options, transcript).run()
+
+
+def simulation_of(
+    seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
+) -> Simulation | MixedSimulation:
+    return (MixedSimulation if options.workload == "mixed" else Simulation)(seed, options, transcript)
 
 
 @contextmanager
@@ -116,6 +123,7 @@ class Simulation:
             options=choices.options_of_nodes,
             layout=choices.layout,
             table=choices.table,
+            level=options.level,
         )
         availability = Availability(self.cluster) if set(options.faults) <= {ONE_DOWN} else None
         self.workload = Workload(
@@ -190,6 +198,10 @@ class Simulation:
             nodes=self.choices.nodes,
             occurred=list(self.faults.scene.happened),
         )
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        """(bucket, key) of the keys that clients use."""
+        return self.judge.names()
 
     def found(self) -> list[Violation]:
         """What has been violated so far."""

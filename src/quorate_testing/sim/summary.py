@@ -77,6 +77,8 @@ class Summary(msgspec.Struct, kw_only=True):
     faults: dict[str, Count] = {}
     reached: dict[str, Count] = {}
     states: dict[str, Count] = {}
+    pairs: dict[str, Count] = {}
+    """Pairs of features that met on one key."""
     unreached: list[str] = []
     """Expected states that no run was in, if the batch was long and had every kind of fault."""
     nodes: dict[int, int] = {}
@@ -101,6 +103,7 @@ class Summary(msgspec.Struct, kw_only=True):
         add_counts(self.operations, outcome.operations)
         add_counts(self.faults, outcome.faults)
         add_counts(self.reached, outcome.reached)
+        add_counts(self.pairs, outcome.pairs)
         add_counts(self.states, states_of(outcome))
         self.nodes[outcome.nodes] = self.nodes.get(outcome.nodes, 0) + 1
         self.durability[outcome.durability] = self.durability.get(outcome.durability, 0) + 1

@@ -20,9 +20,10 @@ from quorate.core.messages import Message
 from quorate.core.ports import Space
 from quorate.core.store import GetRequest, PutRequest
 from quorate.core.wire.codec import decode_messages
+from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs
+from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of
 from quorate_testing.sim.trace import KIND_CONNECTION, KIND_FAULT, KIND_FRAME, KIND_INVOKE, KIND_LOST, KIND_RESULT
 from quorate_testing.sim.wording import describe_key, describe_message
 
@@ -58,7 +59,11 @@ class Transcript:
     """Watches one simulation and hands on the lines that are wanted."""
 
     def __init__(
-        self, simulation: Simulation, write: Callable[[str], None], about: str = "", only: Collection[str] = ()
+        self,
+        simulation: Simulation | MixedSimulation,
+        write: Callable[[str], None],
+        about: str = "",
+        only: Collection[str] = (),
     ) -> None:
         """`about`: a key as `bucket:key`, or `key` for all buckets. `only`: of `SUBJECTS`; empty: those that fit.
         Raises `CallerError` for a key that no client uses."""
@@ -158,20 +163,17 @@ class Transcript:
             self._tell(self._simulation.loop.now_us, f"n{member} disk  {what}, {size}")
 
 
-def keys_about(simulation: Simulation, about: str) -> list[tuple[bytes, bytes]]:
+def keys_about(simulation: Simulation | MixedSimulation, about: str) -> list[tuple[bytes, bytes]]:
     """The (bucket, key) pairs that a person means by `bucket:key` or `key`; none for "".
 
     Raises `CallerError` if no client uses such a key.
     """
     if not about:
         return []
-    names = (
-        [split_name(about.encode())]
-        if ":" in about
-        else [(bucket, about.encode()) for bucket in simulation.workload.buckets]
-    )
-    known = simulation.judge.names()
-    found = [name for name in names if name in known]
+    known = simulation.names()
+    found = [
+        name for name in known if (name == split_name(about.encode()) if ":" in about else name[1] == about.encode())
+    ]
     if not found:
         first, last = known[0], known[-1]
         raise CallerError(
@@ -189,7 +191,7 @@ def run_with_transcript(
     Raises `CallerError` for an unknown key.
     """
     with quiet_logs(), planted(options.mutant):
-        simulation = Simulation(seed, options)
+        simulation = simulation_of(seed, options)
         transcript = Transcript(simulation, write, about, only)
         write(LEGEND)
         outcome = simulation.run()

@@ -17,13 +17,15 @@ them differs by nothing but what follows from that: how a failing run is made sm
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
 
+from quorate.core.record import VersionVector
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import DISK_ERROR
+from quorate_testing.sim.history import History
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.trace import KIND_FAULT, Trace
-from quorate_testing.sim.workload import Workload
 
 REPLICAS_MIN = 3
 """With fewer, a majority are all of them: none may forget anything."""
@@ -43,20 +45,27 @@ Injector = Callable[[Occurrence], str]
 """Does a fault, drawing all that it needs, and says what it did; "" if it did nothing."""
 
 
+class Stakes(NamedTuple):
+    """What faults need to know about the workload."""
+
+    history: History
+    promised: Callable[[], Mapping[bytes, VersionVector]]
+    """For each storage key, a clock that covers what is acknowledged."""
+    register_names: Sequence[tuple[bytes, bytes]]
+    """(bucket, key) of the keys in `conflicts=none` buckets that were used."""
+    any_name: Callable[[SeededRng], tuple[bytes, bytes]]
+    """Draws one of the keys that clients use."""
+
+
 class Scene:
     """What every kind of fault needs. `running`: faults may happen, and those that last end by themselves."""
 
     def __init__(
-        self, cluster: Cluster, workload: Workload, streams: Streams, trace: Trace, skipped: Collection[str]
+        self, cluster: Cluster, stakes: Stakes, streams: Streams, trace: Trace, skipped: Collection[str]
     ) -> None:
         """`skipped`: names of faults that are not to happen."""
         self.cluster = cluster
-        self.history = workload.history
-        self.promised = workload.promised
-        """Storage key → a clock that covers what is acknowledged."""
-        self.register_names = workload.registers.names
-        """(bucket, key) of the keys without conflicts that were used."""
-        self._buckets, self._keys = workload.buckets, [*workload.keys, *workload.cold_keys]
+        self.history, self.promised, self.register_names, self._any_name = stakes
         self._streams = streams
         self._trace = trace
         self._skipped = skipped
@@ -102,7 +111,7 @@ class Scene:
 
     def any_key(self, rng: SeededRng) -> bytes:
         """The storage key of one of those that clients use."""
-        return self.cluster.locate(rng.choice(self._buckets), rng.choice(self._keys))
+        return self.cluster.locate(*self._any_name(rng))
 
     def block(self, pairs: Sequence[tuple[int, int]], for_ms: float) -> None:
         """Block these links, those that are not blocked yet, for a while."""

@@ -18,7 +18,7 @@ from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene, Stakes
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.workload import Workload
@@ -38,7 +38,14 @@ class Faults:
     ) -> None:
         """`kinds`: those that may occur at all; the seed chooses among them, unless there is only one. `skipped`: names
         of faults that do not happen."""
-        self.scene = scene = Scene(cluster, workload, streams, trace, skipped)
+        keys = [*workload.keys, *workload.cold_keys]
+        stakes = Stakes(
+            workload.history,
+            workload.promised,
+            workload.registers.names,
+            lambda rng: (rng.choice(workload.buckets), rng.choice(keys)),
+        )
+        self.scene = scene = Scene(cluster, stakes, streams, trace, skipped)
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)

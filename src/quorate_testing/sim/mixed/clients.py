@@ -1,0 +1,232 @@
+"""Sends requests, and records each key's history in the terms of the model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, WRONG_BUCKET, RedisPorts, Words, as_in_model
+from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
+from quorate_testing.sim.model.commands import Command
+from quorate_testing.sim.model.facts import Moment
+from quorate_testing.sim.model.search import Operation
+from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
+
+TWINS: Final = "twins"
+"""The bucket of all twins. It has `conflicts=none` and no `ttl`."""
+SCRIPT: Final = """
+local replies = {}
+for i, command in ipairs(ARGV) do
+  local words = {}
+  for word in string.gmatch(command, '[^ ]+') do words[#words + 1] = word end
+  replies[i] = redis.pcall(words[1], KEYS[1], unpack(words, 3))
+end
+return replies"""
+"""Runs each argument as a command."""
+
+
+@dataclass
+class Bucket:
+    """What the operator has set."""
+
+    name: str
+    conflicts: tuple[str, ...]
+    """Both kinds from the moment that a change is ordered until the end of the round."""
+    strict: bool = False
+    ttl_s: int = 0
+
+
+@dataclass
+class Subject:
+    """One key, and all that was done to it."""
+
+    bucket: Bucket
+    tag: str
+    history: list[Operation] = field(default_factory=list)
+    features: set[str] = field(default_factory=set)
+    contexts: dict[str, tuple[str, Operation]] = field(default_factory=dict)
+    attempts: dict[Command, Operation] = field(default_factory=dict)
+    """Writes with an operation id."""
+
+    @property
+    def name(self) -> str:
+        return f"{self.bucket.name}:{self.tag}"
+
+    def spelled(self, command: Command) -> Words:
+        if command[0] == "KV.RANGE":
+            return "KV.RANGE", self.name, "VALUES"
+        if command[0] == "KV.GET":
+            command = command[:2]
+        names = {KEY: self.name, TWIN: f"{TWINS}:{self.tag}"}
+        return [self.contexts[word][0] if word in self.contexts else names.get(word, word) for word in command]
+
+
+class Clients:
+    def __init__(self, cluster: Cluster, trace: Trace) -> None:
+        self._cluster = cluster
+        self._trace = trace
+        self._ports = RedisPorts(cluster)
+        self.counts: dict[str, int] = {}
+        self.round = 0
+        self.disturbed = False
+        """There were faults in this round."""
+        self.moving = False
+        """A region joins in this round. Its clients may miss their own latest writes."""
+
+    def send(self, client: int, number: int, subject: Subject, request: Request, then: Callable[[], None]) -> None:
+        """Send a request through node `number`, and call `then` once its outcome is recorded."""
+        first = request.commands[0]
+        if "CTX" in first and first[-1] not in subject.contexts:
+            then()  # The read has failed.
+            return
+        connection = self._ports.connect(number)
+
+        def exchange(sent: Request, pipeline: list[Words], watch: Operation | None = None) -> None:
+            told = f"c{client} n{number} {subject.name} {_told(sent)}"
+            began = self._begin(client, told)
+
+            def answered(replies: list[Any]) -> None:
+                operation = self._operation(subject, number, began, sent.commands, watch)
+                self._record(client, subject, sent, operation, replies[-1], told)
+                if sent is not request and operation.replies == ["OK"]:
+                    exchange(request, _pipeline(subject, request), operation)
+                else:
+                    connection.hang_up()
+                    then()
+
+            connection.send(pipeline, answered)
+
+        if request.watched:
+            exchange(Request((("WATCH", KEY, f"@w{len(subject.history)}.{client}"),)), [("WATCH", subject.name)])
+        else:
+            exchange(request, _pipeline(subject, request))
+
+    def flush(self, number: int, subjects: Sequence[Subject], then: Callable[[], None]) -> None:
+        """FLUSHALL is a delete of each key and each twin."""
+        connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
+
+        def answered(replies: list[Any]) -> None:
+            for subject in subjects:
+                for key in (KEY, TWIN):
+                    operation = self._operation(subject, number, began, (("DEL", key),))
+                    operation.any_reply = True
+                    request = Request(operation.commands, ("flush",))
+                    self._record(0, subject, request, operation, replies[0], f"c0 n{number} {subject.name} FLUSHALL")
+            connection.hang_up()
+            then()
+
+        connection.send([("FLUSHALL",)], answered)
+
+    def _begin(self, client: int, told: str) -> tuple[int, int]:
+        now_us = self._cluster.loop.now_us
+        self._trace.event(now_us, -client, KIND_INVOKE, told.encode(), lambda: told)
+        return now_us, self._cluster.earliest_wall_ms()
+
+    def _operation(
+        self,
+        subject: Subject,
+        number: int,
+        began: tuple[int, int],
+        commands: tuple[Command, ...],
+        watch: Operation | None = None,
+    ) -> Operation:
+        cluster, bucket = self._cluster, subject.bucket
+        region = cluster.machines[number].own.region
+        members = sum(member.region == region for member in cluster.ring.members)
+        no_fallbacks = bucket.strict or not self.disturbed or members <= cluster.defaults.n
+        return Operation(
+            commands,
+            began_us=began[0],
+            ended_us=cluster.loop.now_us,
+            clock=Moment(began[1] - 1, cluster.latest_wall_ms() + 1),
+            round=self.round,
+            conflicts=bucket.conflicts,
+            ttls_ms={KEY: 1000 * bucket.ttl_s, TWIN: 0},
+            region=region,
+            overlaps=bucket.conflicts == ("none",) or (no_fallbacks and not self.moving),
+            watched=watch.commands[0][-1] if watch else "",
+            follows=watch or subject.contexts.get(commands[0][-1], ("", None))[1],
+        )
+
+    def _record(
+        self, client: int, subject: Subject, request: Request, operation: Operation, reply: Any, told: str
+    ) -> None:
+        commands = request.commands
+        several = bool(request.wrapper) and isinstance(reply, list)
+        replies = list(map(as_in_model, commands, reply if several else [reply] * len(commands)))
+        operation.told = f"{operation.began_us / 1000:.1f}-{operation.ended_us / 1000:.1f} {told} → {replies}"
+        line = f"{told} → {replies}"
+        self._trace.event(operation.ended_us, -client, KIND_RESULT, line.encode(), lambda: f"{line} {reply!r:.200}")
+        outcome = "unknown" if UNKNOWN in replies else "not done" if NOT_DONE in replies else "ok"
+        name = f"{'get' if operation.reads_only else 'put'} {outcome}"
+        self.counts[name] = self.counts.get(name, 0) + 1
+        if outcome == "ok":
+            subject.features.update(request.features, operation.conflicts, ["bucket ttl"] * bool(subject.bucket.ttl_s))
+
+        if request.watched and reply is None:
+            subject.history.append(operation)
+        elif request.wrapper == "multi" and not operation.decided and not request.watched:
+            previous = None
+            for command, one in zip(commands, replies, strict=True):
+                part = _part_of(operation, command, previous)
+                previous = part if _add(subject, part, [one]) and part.known and part.overlaps else previous
+        elif "OP" in commands[0] and commands[0] in subject.attempts:
+            _add_repeat(subject, operation, replies)
+        elif _add(subject, operation, replies):
+            if "OP" in commands[0]:
+                subject.attempts[commands[0]] = operation
+            if commands[0][0] == "KV.GET" and len(commands[0]) > 2:
+                subject.contexts[commands[0][2]] = reply[0], operation
+
+
+def _add(subject: Subject, operation: Operation, replies: list[object]) -> bool:
+    """Add an operation to the history, unless it was not done."""
+    first = operation.commands[0]
+    if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.decided):
+        return False
+    if UNKNOWN not in replies:
+        operation.replies = replies
+    elif operation.reads_only or first[0] in ("KV.GET", "WATCH"):
+        return False
+    else:
+        operation.known = False
+        operation.clock = Moment(operation.clock.earliest, operation.clock.latest + 2 * REQUEST_TIMEOUT_DEFAULT_MS)
+    subject.history.append(operation)
+    return True
+
+
+def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -> None:
+    """All attempts are one write. If the first was done, a repeat does nothing, and must not report otherwise."""
+    first = subject.attempts[operation.commands[0]]
+    if not first.known:
+        subject.history.remove(first)
+        operation.began_us = first.began_us
+        operation.clock = Moment(first.clock.earliest, operation.clock.latest)
+        _add(subject, operation, replies if replies == ["OK"] else [UNKNOWN])
+    elif replies[0] not in ("OK", UNKNOWN, NOT_DONE):
+        _add(subject, operation, replies)
+
+
+def _part_of(operation: Operation, command: Command, previous: Operation | None) -> Operation:
+    """In an always-writable bucket, the commands of a MULTI run in order, but not together."""
+    part = Operation(**{name: getattr(operation, name) for name in Operation.__slots__})
+    part.commands, part.follows = (command,), previous
+    return part
+
+
+def _pipeline(subject: Subject, request: Request) -> list[Words]:
+    spelled = [subject.spelled(command) for command in request.commands]
+    if request.commands[0] in subject.attempts:
+        # A client marks its repeats in the time limit, which refers to its clock.
+        return [("KV.CLUSTER", "TIMEOUT", "100@1000"), (*spelled[0], "TIMEOUT", "2000@1000:2")]
+    if request.wrapper == "script":
+        return [("EVAL", SCRIPT, "1", subject.name, *(" ".join(command) for command in request.commands))]
+    return [("MULTI",), *spelled, ("EXEC",)] if request.wrapper else spelled
+
+
+def _told(request: Request) -> str:
+    commands = "; ".join(" ".join(command) for command in request.commands)
+    return f"{request.wrapper}({commands})" if request.wrapper else commands

@@ -1,0 +1,55 @@
+"""The features that the workload mixes. Each seed enables about half of them, so that rare pairs meet often."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import combinations
+from typing import Final
+
+from quorate_testing.sim.random_streams import SeededRng
+
+TYPES: Final = ("string", "counter", "hash", "set", "zset", "hyperloglog", "list")
+KINDS_OF_BUCKET: Final = ("siblings", "lww", "none")
+_SHARES: Final = {
+    "reset": 0.8,
+    "expire": 0.6,
+    "bucket ttl": 0.4,
+    "rename": 0.3,
+    "multi": 0.4,
+    "script": 0.4,
+    "range": 0.3,
+    "context": 0.4,
+    "condition": 0.4,
+    "repeat": 0.1,
+    "flush": 0.1,
+    "race": 0.8,
+    "fault": 0.65,
+    "regions": 0.25,
+    "lost region": 0.4,
+    "conversion": 0.3,
+    "restore": 0.2,
+}
+"""Of the seeds that enable each. A region can only be lost in a seed with regions."""
+
+FEATURES: Final = (*TYPES, *KINDS_OF_BUCKET, *_SHARES)
+
+
+def choose_features(rng: SeededRng) -> frozenset[str]:
+    """At least one type and one kind of bucket."""
+    chosen = {name for name, share in _SHARES.items() if rng.chance(share)}
+    chosen.update(rng.sample((*TYPES, "string", "counter", "counter", "hash"), 1 + rng.below(4)))
+    chosen.update(rng.sample(KINDS_OF_BUCKET, 1 + rng.below(3)))
+    return frozenset(chosen)
+
+
+def pair(one: str, other: str) -> str:
+    return " + ".join(sorted((one, other), key=FEATURES.index))
+
+
+def count_pairs(features_by_key: Iterable[set[str]]) -> dict[str, int]:
+    """For each pair of features, the number of keys on which both were used."""
+    counts: dict[str, int] = {}
+    for features in features_by_key:
+        for both in combinations(sorted(features), 2):
+            counts[pair(*both)] = counts.get(pair(*both), 0) + 1
+    return dict(sorted(counts.items()))

@@ -1,0 +1,140 @@
+"""What an operator does in the mixed workload: set buckets, back up and restore, lose and rebuild a region."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.core.causality.actor import epoch_of
+from quorate.core.envelope import unpack
+from quorate.core.keyspace import split_storage_key
+from quorate.core.ports import Space
+from quorate.core.record import decode_record
+from quorate.core.ring.transition import StagedRing, Transition
+from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.node.node import Node
+from quorate_testing.sim.candidates import Candidates
+from quorate_testing.sim.cluster import Cluster
+
+ORDER_LIMIT_MS: Final = 60_000
+RETRY_MS: Final = 500
+
+Reply = Callable[[Admin | Failure], None]
+Backup = list[tuple[bytes, bytes]]
+"""(key, record) from every disk."""
+
+
+class Stuck(Exception):
+    """A healthy cluster does not do what it must."""
+
+
+class Operator:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._candidates = Candidates(cluster.layout)
+        self.pending = 0
+        """Orders that are not done yet."""
+        self.last_failure = ""
+        cluster.rings.on_newest.append(self._start_newcomers)
+
+    def order(self, give: Callable[[Node, Reply], None]) -> None:
+        """Give an order to one node after the other until it is done."""
+        self.pending += 1
+        cluster, attempts, done = self._cluster, 0, False
+
+        def attempt() -> None:
+            nonlocal attempts
+            if done:
+                return
+            attempts += 1
+            ready = [machine for machine in cluster.machines.values() if machine.ready and not machine.gone]
+            cluster.loop.after_ms(RETRY_MS * min(attempts, 6), attempt)
+            if ready:
+                machine = ready[attempts % len(ready)]
+                node, process = machine.node, machine.process
+                assert node is not None and process is not None
+                process.call_soon(lambda: None if done else give(node, replied))
+
+        def replied(reply: Admin | Failure) -> None:
+            nonlocal done
+            if isinstance(reply, Failure):
+                self.last_failure = reply.message
+            elif not done:
+                done = True
+                self.pending -= 1
+
+        attempt()
+
+    def set_bucket(self, name: str, **changes: str) -> None:
+        self.order(lambda node, reply: node.set_bucket(name.encode(), changes, reply))
+
+    def back_up(self, bucket: str) -> Backup:
+        return [
+            (split_storage_key(key)[2], unpack(key, stored)[2])
+            for number in self._cluster.present()
+            for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items())
+            if split_storage_key(key)[1] == bucket.encode()
+        ]
+
+    def begin_restore(self, bucket: str, backup: Backup) -> None:
+        epoch = max([epoch_of(actor) for _, body in backup for actor in decode_record(body).clock], default=0)
+        for number in self._cluster.awaited():
+            node = self._cluster.machines[number].node
+            assert node is not None
+            self.order(lambda _, reply, node=node: node.begin_restore(bucket.encode(), epoch, reply))  # type: ignore[misc]
+
+    def restore(self, bucket: str, backup: Backup) -> None:
+        records = [(bucket.encode(), key, body) for key, body in dict.fromkeys(backup)]
+        if records:
+            self.order(lambda node, reply: node.restore(records, reply))
+
+    def lose_region(self, region: str) -> None:
+        """Its nodes stop for good, and are removed as the manual says."""
+        cluster = self._cluster
+        lost = [member for member in cluster.ring.members if member.region == region]
+        for member in lost:
+            cluster.machines[member.number].gone = cluster.copies.gone[member.number] = True
+            cluster.kill(member.number)
+
+        def remove(node: Node, reply: Reply) -> None:
+            if all(member.region != region for member in cluster.ring.members):
+                reply(Admin({}))
+            elif 2 * len(lost) >= len(cluster.ring.members):
+                node.force([member.name for member in lost], reply)
+            else:
+                _commit(node, MembershipChange("leave", region=region, stopped=True), reply)
+
+        self.order(remove)
+
+    def add_region(self, region: str, size: int) -> None:
+        names = [self._candidates.another(region) for _ in range(size)]
+
+        def join(node: Node, reply: Reply) -> None:
+            if any(member.region == region for member in self._cluster.ring.members):
+                reply(Admin({}))
+            else:
+                self._candidates.introduce(node, names)
+                _commit(node, MembershipChange("join", region=region), reply)
+
+        self.order(join)
+
+    def _start_newcomers(self, before: Transition | None, ring: StagedRing) -> None:
+        cluster = self._cluster
+        for member in ring.members:
+            if member.number not in cluster.machines:
+                cluster.add(member, cluster.rings.newest.value)
+                cluster.loop.after_ms(5, lambda number=member.number: self._start(number))  # type: ignore[misc]
+
+    def _start(self, number: int) -> None:
+        if not self._cluster.machines[number].up:
+            self._cluster.start(number)
+
+
+def _commit(node: Node, change: MembershipChange, reply: Reply) -> None:
+    def planned(plan: Admin | Failure) -> None:
+        if isinstance(plan, Failure):
+            reply(plan)
+        else:
+            node.commit(change, plan.document["id"], reply)
+
+    node.plan(change, planned)

@@ -1,0 +1,149 @@
+"""Sends Redis commands to the real front end and data layer of a simulated node, without a socket."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import hiredis
+
+from quorate.api.resp.server import RespServer
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.model.commands import Error
+from quorate_testing.sim.model.facts import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET
+
+UNKNOWN: Final = Error("UNKNOWN")
+NOT_DONE: Final = Error("UNAVAILABLE")
+"""Also stands for the other errors that mean "not done, try again"."""
+WRONG_BUCKET: Final = Error("needs conflicts=none")
+
+_TYPES: Final = {
+    "application/vnd.quorate.hash+json": HASH,
+    "application/vnd.quorate.set+json": SET,
+    "application/vnd.quorate.sorted-set+json": SORTED_SET,
+    "application/vnd.quorate.hyperloglog+json": HYPERLOGLOG,
+    "application/vnd.quorate.list+json": LIST,
+}
+
+Words = Sequence[str]
+
+
+class Connection(asyncio.Transport):
+    """One client's connection, with one pipeline at a time."""
+
+    def __init__(self, cluster: Cluster, number: int, server: RespServer) -> None:
+        super().__init__()
+        self._cluster = cluster
+        self._process = cluster.machines[number].process
+        self._reader = hiredis.Reader(notEnoughData=Ellipsis, encoding="utf-8")
+        self._replies: list[Any] = []
+        self._awaited = 0
+        self._answer: Callable[[list[Any]], None] | None = None
+        self.open = True
+        self._protocol = server.connect()
+        self._protocol.connection_made(self)
+
+    def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None]) -> None:
+        """`answer` gets one reply for each command: `UNKNOWN` if the connection ends first."""
+        assert self._process is not None and self._answer is None
+        self._answer, self._awaited, self._replies = answer, len(pipeline), []
+        data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
+        self._process.call_soon(lambda: self._protocol.data_received(data))
+        if not self.open:
+            self.close()
+
+    def hang_up(self) -> None:
+        if self.open and self._process is not None:
+            self.open = False
+            self._process.call_soon(lambda: self._protocol.connection_lost(None))
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self._reader.feed(bytes(data))
+        while (reply := self._reader.gets()) is not Ellipsis:
+            self._replies.append(reply)
+        if len(self._replies) >= self._awaited:
+            self._finish()
+
+    def close(self) -> None:
+        self.open = False
+        self._replies += [UNKNOWN] * (self._awaited - len(self._replies))
+        self._finish()
+
+    def _finish(self) -> None:
+        answer, replies, self._answer = self._answer, self._replies, None
+        if answer is not None:
+            self._cluster.loop.after_ms(0.01, lambda: answer(replies))
+
+    def abort(self) -> None:
+        self.close()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return ("127.0.0.1", 50_000) if name == "peername" else default
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        pass
+
+    def pause_reading(self) -> None:
+        pass
+
+    def resume_reading(self) -> None:
+        pass
+
+
+class RedisPorts:
+    """One server for each life of each node."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._servers: dict[int, tuple[RespServer, list[Connection]]] = {}
+        cluster.on_death = self._on_death
+
+    def connect(self, number: int) -> Connection:
+        """To a node that is ready."""
+        machine = self._cluster.machines[number]
+        assert machine.node is not None and machine.process is not None
+        if number not in self._servers:
+            self._servers[number] = RespServer(machine.node, machine.clock, machine.process), []
+        server, connections = self._servers[number]
+        connections[:] = [*(one for one in connections if one.open), Connection(self._cluster, number, server)]
+        return connections[-1]
+
+    def _on_death(self, number: int) -> None:
+        for connection in self._servers.pop(number)[1] if number in self._servers else ():
+            connection.close()
+
+
+def as_in_model(command: Words, reply: Any) -> object:
+    """A reply in the form that the model uses."""
+    if isinstance(reply, Error):
+        return reply
+    if isinstance(reply, hiredis.ReplyError):
+        code = str(reply).split()[0]
+        if code in ("UNAVAILABLE", "OVERLOADED", "LATE"):
+            return NOT_DONE
+        return WRONG_BUCKET if "conflicts=none" in str(reply) and code == "ERR" else Error(code)
+    if command[0] == "KV.RANGE":
+        return [_row(row) for _, (_, rows) in reply[1] for row in rows]
+    if command[0].startswith("KV."):
+        return [_row(row) for row in reply[1]] if isinstance(reply, list) else "OK"
+    return reply
+
+
+def _row(row: list[Any]) -> tuple[object, str, int]:
+    value, content_type, _, expires = row[:4]
+    type = _TYPES.get(content_type)
+    if type is None:
+        return value, content_type, expires
+    value = json.loads(value)
+    if type == HYPERLOGLOG:
+        value = value["count"]
+    elif type == SET:
+        value = sorted(value)
+    elif type != LIST:
+        value = {name: str(int(item) if type == SORTED_SET else item) for name, item in value.items()}
+    return value, type, expires

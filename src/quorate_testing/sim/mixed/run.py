@@ -1,0 +1,458 @@
+"""One run of the mixed workload: a small cluster, a few keys, and several short rounds.
+
+In a round, each key gets a few writes from one client or from several at once, while faults come and go and an operator
+may change the bucket. Then the cluster heals, and each key is read in every region. Short rounds keep the number of
+concurrent writes small enough for the model to try every way in which they may have seen each other.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import traceback
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from quorate.core.buckets import BucketProperties
+from quorate.core.envelope import unpack
+from quorate.core.ring.regions import regions_of
+from quorate.node.options import NodeOptions
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.links import LinkFaults
+from quorate_testing.sim.faults.processes import ProcessFaults
+from quorate_testing.sim.faults.regions import RegionFaults
+from quorate_testing.sim.faults.scene import Occurrence, Scene, Stakes
+from quorate_testing.sim.history import History, Violation
+from quorate_testing.sim.layout import REGIONS, Layout
+from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
+from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
+from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
+from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
+from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
+from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.trace import Trace
+
+SECONDS_PER_ROUND: Final = 10
+"""Of `SimOptions.seconds`. A round takes as long as it needs."""
+FAULTS: Final = (
+    *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
+    *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
+)
+"""Those that destroy no data and leave the clocks alone. The storage workload has the others."""
+RACING_WRITES_MAX: Final = 4
+"""On one key in one round, where writes need not see each other."""
+SIZES: Final = ((3,), (3,), (4,), (5,))
+REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
+PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
+HISTORY_SHOWN: Final = 14
+
+
+class MixedSimulation:
+    """The parts of one run, put together from its seed."""
+
+    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
+        self.seed, self.options = seed, options
+        self._streams = streams = Streams(seed)
+        self._features = choose_features(streams.stream("features"))
+        if options.regions:
+            self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
+        self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
+        self.cluster = cluster = self._make_cluster(streams.stream("cluster"))
+        rng = streams.stream("buckets")
+        kinds = [kind for kind in KINDS_OF_BUCKET if kind in self._features]
+        self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._ttl_s(rng)) for name in "ab"]
+        self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
+        self._clients = Clients(cluster, self.trace)
+        self._operator = Operator(cluster)
+        stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
+        self._scene = scene = Scene(cluster, stakes, streams, self.trace, options.skipped)
+        processes, self._links = ProcessFaults(scene), LinkFaults(scene)
+        self._inject = {
+            **processes.injectors(),
+            **self._links.injectors(),
+            **RegionFaults(scene, processes).injectors(),
+        }
+        self._numbers = itertools.count(1)
+        self._busy = 0
+        """Clients that have requests left."""
+        self._backups: dict[str, Backup] = {}
+        self._lost_region = ""
+        self._returned: list[int] = []
+        """Nodes that were down or cut off when the faults of this round ended."""
+        self._violations: list[Violation] = []
+        self._reached: dict[str, int] = {}
+
+    def _make_cluster(self, rng: SeededRng) -> Cluster:
+        regions = "regions" in self._features
+        fitting = [sizes for sizes in REGION_SIZES if self.options.regions in (0, len(sizes))]
+        sizes = rng.choice(fitting if regions else SIZES)
+        distances_ms = tuple(rng.uniform(5.0, 60.0) for _ in REGIONS)
+        nodes = sum(sizes) if regions else self.options.nodes or sizes[0]
+        n = min(3, sizes[0], nodes)
+        return Cluster(
+            nodes=nodes,
+            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1, durability=self.options.durability or "os"),
+            loop=self.loop,
+            streams=self._streams,
+            trace=self.trace,
+            observer=self.observer,
+            options=NodeOptions(whole_record_bytes_max=rng.choice((0, 512)), anti_entropy_interval_ms=3_000),
+            layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
+            skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
+            level=self.options.level,
+        )
+
+    def _ttl_s(self, rng: SeededRng) -> int:
+        return rng.choice((0, 1, 1, 2, 5, 600)) if "bucket ttl" in self._features else 0
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        """(bucket, key) of the keys that clients use."""
+        return [(subject.bucket.name.encode(), subject.tag.encode()) for subject in self._subjects]
+
+    def found(self) -> list[Violation]:
+        return self.cluster.rings.violations + self._violations
+
+    def run(self) -> Outcome:
+        try:
+            self._boot()
+            for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
+                self._round(number)
+        except Stuck as stuck:
+            self._violations.append(Violation("heal", str(stuck)))
+        except Exception as error:
+            frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "quorate" in frame.filename]
+            where = " < ".join(f"{frame.name}:{frame.lineno}" for frame in reversed(frames[-4:]))
+            self._violations.append(Violation("exception", f"{type(error).__name__}: {error} ({where})"))
+        else:
+            for subject in self._subjects:
+                self._judge(subject)
+        return Outcome(
+            seed=self.seed,
+            trace_hash=self.trace.digest(),
+            events=self.trace.events,
+            virtual_ms=self.loop.now_us // 1000,
+            durability=self.cluster.defaults.durability,
+            operations=dict(sorted(self._clients.counts.items())),
+            faults=dict(sorted(self._scene.counts.items())),
+            violations=self.found(),
+            reached=self._reached,
+            occurred=list(self._scene.happened),
+            pairs=count_pairs(subject.features for subject in self._subjects),
+        )
+
+    def _judge(self, subject: Subject) -> None:
+        verdict = explain(subject.history)
+        name = "keys judged by the model" if verdict.complete else "keys too hard for the model"
+        self._reached[name] = self._reached.get(name, 0) + 1
+        if verdict.unexplained is not None:
+            self._violations.append(Violation("model", _report(subject, verdict)))
+
+    # Rounds.
+
+    def _boot(self) -> None:
+        for number in self.cluster.machines:
+            self.cluster.start(number)
+        self._settle()
+        for bucket in (*self._buckets, Bucket(TWINS, ("none",))):
+            self._create(bucket)
+        if self.cluster.layout.regions:
+            self._used("regions")
+
+    def _create(self, bucket: Bucket) -> None:
+        changes = {"conflicts": bucket.conflicts[0], "ttl": str(bucket.ttl_s)}
+        if bucket.strict and bucket.conflicts != ("none",):
+            changes["strict"] = "true"
+        self._operator.set_bucket(bucket.name, **changes)
+        self._settle()
+
+    def _round(self, number: int) -> None:
+        rng = self._streams.stream("round", number)
+        clients = self._clients
+        self._between_rounds(number)
+        clients.round = 3 * number
+        clients.disturbed = "fault" in self._features and rng.chance(0.7)
+        self._scene.running, self._returned = True, []
+        if clients.disturbed:
+            self._schedule_faults(number, rng)
+        self._meanwhile(number)
+        flush = self._act(f"x{number}", "flush", 0.3)
+        if flush:
+            self._flush(flush.rng)
+        for place, subject in enumerate(self._subjects if not flush else ()):
+            self._start_clients(f"k{100 * number + place}", subject)
+        self._wait(lambda: not self._busy, "a request is never answered")
+        self._heal()
+        self._settle()
+        clients.round += 2  # A conversion ends in between.
+        clients.disturbed = clients.moving = False
+        for bucket in self._buckets:
+            bucket.conflicts = bucket.conflicts[-1:]
+        self._read_everywhere(rng)
+
+    def _act(self, name: str, feature: str, share: float) -> Occurrence | None:
+        """An act of the operator, if the seed has the feature and it happens this time."""
+        act = self._scene.occurrence(name)
+        if act is None or feature not in self._features or not act.rng.chance(share):
+            return None
+        self._scene.note(act, "operator", feature)
+        return act
+
+    def _used(self, feature: str, bucket: Bucket | None = None) -> None:
+        for subject in self._subjects:
+            if bucket is None or subject.bucket is bucket:
+                subject.features.add(feature)
+
+    def _between_rounds(self, number: int) -> None:
+        if act := self._act(f"t{number}", "bucket ttl", 0.25):
+            bucket = act.rng.choice(self._buckets)
+            bucket.ttl_s = self._ttl_s(act.rng)
+            self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
+            self._settle()
+        if act := self._act(f"r{number}", "restore", 0.6):
+            self._back_up_or_restore(act.rng)
+        regions = regions_of(self.cluster.ring)
+        if (
+            len(regions) > 1
+            and number > 1
+            and not self._lost_region
+            and (act := self._act(f"l{number}", "lost region", 0.4))
+        ):
+            self._settle(decided_too=True)
+            self._lost_region = act.rng.choice(regions)
+            self._operator.lose_region(self._lost_region)
+            self._settle()
+            self._used("lost region")
+
+    def _back_up_or_restore(self, rng: SeededRng) -> None:
+        """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""
+        bucket, operator = rng.choice(self._buckets), self._operator
+        backup = self._backups.pop(bucket.name, None)
+        if backup is None:
+            backup = operator.back_up(bucket.name)
+            if rng.chance(0.5):
+                self._backups[bucket.name] = backup
+                return
+            bucket.name += "2"
+            self._create(bucket)
+        operator.begin_restore(bucket.name, backup)
+        self._settle()
+        operator.restore(bucket.name, backup)
+        self._settle(decided_too=True)
+        self._used("restore", bucket)
+
+    def _meanwhile(self, number: int) -> None:
+        """What the operator does while clients write."""
+        if self._lost_region and (act := self._act(f"j{number}", "lost region", 0.6)):
+            self._clients.moving = True
+            self._operator.add_region(self._lost_region, self.cluster.layout.regions[0])
+            self._lost_region = ""
+        elif act := self._act(f"c{number}", "conversion", 0.5):
+            bucket = act.rng.choice(self._buckets)
+            kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
+            self._busy += 1
+            self.loop.after_ms(act.rng.choice(PAUSES_MS), lambda: self._convert(bucket, kind))
+
+    def _convert(self, bucket: Bucket, kind: str) -> None:
+        self._busy -= 1
+        self._scene.note(None, "conversion", f"{bucket.name} gets conflicts={kind}")
+        bucket.conflicts, bucket.strict = (*bucket.conflicts, kind), False
+        self._operator.set_bucket(bucket.name, conflicts=kind, strict="default")
+        self._used("conversion", bucket)
+        now_us = self.loop.now_us
+        for subject in self._subjects:
+            if subject.bucket is bucket:
+                told, after = f"{now_us / 1000:.1f} conflicts={kind}", self._clients.round + 1
+                subject.history.append(Operation(((KEEP_LATEST, KEY),), [], round=after, told=told))
+
+    # Faults.
+
+    def _schedule_faults(self, number: int, rng: SeededRng) -> None:
+        regions = bool(self.cluster.layout.regions)
+        kinds = [kind for kind in FAULTS if kind in self.options.faults and (regions or kind != "region cut")]
+        round = self._clients.round
+
+        def inject(name: str, kind: str) -> None:
+            fault = self._scene.occurrence(name)
+            if fault and self._scene.running and self._clients.round == round and (what := self._inject[kind](fault)):
+                self._scene.note(fault, kind, what)
+                self._used("fault")
+
+        for place in range(1 + rng.below(3) if kinds else 0):
+            name, kind = f"f{10 * number + place}", rng.choice(kinds)
+            self.loop.after_ms(rng.choice(PAUSES_MS) * rng.random(), lambda n=name, k=kind: inject(n, k))  # type: ignore[misc]
+        self.loop.after_ms(rng.uniform(300.0, 4_000.0), lambda: self._heal() if self._clients.round == round else None)
+
+    def _heal(self) -> None:
+        if not self._scene.running:
+            return
+        self._scene.running = False
+        cluster = self.cluster
+        down = [number for number, machine in cluster.machines.items() if machine.returns]
+        self._returned = down + [target for (_, target), link in cluster.network.links.items() if link.blocked]
+        if self._clients.disturbed:
+            self._scene.note(None, "heal", "all links and nodes are healthy")
+        self._links.heal()
+        for number in down:
+            cluster.start(number)
+
+    # Clients.
+
+    def _start_clients(self, name: str, subject: Subject) -> None:
+        occurrence = self._scene.occurrence(name)
+        if occurrence is None:
+            return
+        self._scene.happened[name] = True
+        rng, features = occurrence.rng, self._features
+        types = [type for type in TYPES if type in features]
+        usual = self._streams.stream("type", subject.tag).choice(types)
+        decided = subject.bucket.conflicts == ("none",)
+        traffic = Traffic(
+            rng,
+            features - {"list"} if "conversion" in features else features,
+            usual if rng.chance(0.85) else rng.choice(types),
+            self._numbers,
+            decided,
+            self.cluster.latest_wall_ms(),
+        )
+        count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1
+        subject.features.update(["race"] * (count > 1))
+        calm = not self._clients.disturbed and not self._clients.moving and "conversion" not in features
+        writes = 7 if calm and (decided or count == 1) else RACING_WRITES_MAX
+        scripts: list[list[Request]] = [[] for _ in range(count)]
+        if "repeat" in features and decided and calm and rng.chance(0.2):
+            scripts[0] += traffic.late_repeat(rng.choice((0, 3, 70)))
+        for turn in itertools.count():
+            requests = traffic.write(alone=count == 1, first_client=turn % count == 0)
+            scripts[turn % count] += [*requests, traffic.read()] if rng.chance(0.6) else requests
+            writes -= max(1, len(requests) - 1, 0 if decided else sum(len(one.commands) for one in requests[:1]))
+            if writes <= 0:
+                break
+        for script in scripts:
+            region = rng.choice(regions_of(self.cluster.ring))
+            self._start_client(subject, iter(script), region, SeededRng(rng.below(1 << 31)), PAUSES_MS)
+
+    def _start_client(
+        self, subject: Subject, requests: Iterator[Request], region: str, rng: SeededRng, pauses_ms: tuple[float, ...]
+    ) -> None:
+        self._busy += 1
+        client = next(self._numbers)
+        pauses_ms = pauses_ms[: 1 + rng.below(2 * len(pauses_ms))]
+
+        def pause() -> None:
+            request = next(requests, None)
+            if request is None:
+                self._busy -= 1
+            elif self._clients.disturbed and self._scene.running and rng.chance(0.15):
+                on_return(request, 0, 2_000)
+            else:
+                self.loop.after_ms(
+                    rng.choice(pauses_ms) * rng.uniform(0.5, 1.5), lambda: send(request, self._any_node(rng, region))
+                )
+
+        def on_return(request: Request, number: int, polls: int) -> None:
+            """Send it to a node that has just come back, before hints tell it what it has missed."""
+            if self._scene.running:
+                self.loop.after_ms(5.0, lambda: on_return(request, 0, polls))
+                return
+            number = number or rng.choice(self._returned or [self._any_node(rng, region)])
+            if polls and number and not self._is_connected(number):
+                self.loop.after_ms(1.0, lambda: on_return(request, number, polls - 1))
+            else:
+                send(request, number)
+
+        def send(request: Request, number: int) -> None:
+            if number and self.cluster.machines[number].ready:
+                self._clients.send(client, number, subject, request, pause)
+            else:
+                pause()
+
+        pause()
+
+    def _is_connected(self, number: int) -> bool:
+        cluster = self.cluster
+        if not cluster.machines[number].ready:
+            return False
+        return any(
+            cluster.network.transport_of(number).connected(other) for other in cluster.awaited() if other != number
+        )
+
+    def _any_node(self, rng: SeededRng, region: str | None = None) -> int:
+        """One that is ready; 0 if there is none."""
+        machines = self.cluster.machines
+        ready = [
+            number for number, machine in machines.items() if machine.ready and region in (None, machine.own.region)
+        ]
+        return rng.choice(ready or [0])
+
+    def _flush(self, rng: SeededRng) -> None:
+        def done() -> None:
+            self._busy -= 1
+
+        def send() -> None:
+            if number := self._any_node(rng):
+                self._clients.flush(number, self._subjects, done)
+            else:
+                done()
+
+        self._busy += 1
+        self.loop.after_ms(rng.choice(PAUSES_MS), send)
+
+    def _read_everywhere(self, rng: SeededRng) -> None:
+        for subject in self._subjects:
+            for region in regions_of(self.cluster.ring):
+                self._start_client(subject, iter([Request((LOOK,))]), region, SeededRng(rng.below(1 << 31)), (0.0,))
+        self._wait(lambda: not self._busy, "a read is never answered")
+
+    # Waiting.
+
+    def _wait(self, condition: Callable[[], bool], problem: str) -> None:
+        limit_us, step_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS, 5_000
+        while not condition():
+            if self.loop.now_us > limit_us:
+                raise Stuck(problem)
+            self.loop.run_until(self.loop.now_us + step_us)
+            step_us = min(2 * step_us, 100_000)
+
+    def _settle(self, decided_too: bool = False) -> None:
+        """Wait until the cluster is healthy, no order is under way, and all replicas are equal."""
+        cluster, operator = self.cluster, self._operator
+        try:
+            self._wait(lambda: not operator.pending, "an order is never done")
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}: {operator.last_failure}") from None
+        self._wait(self._is_steady, "the cluster does not come to rest")
+        names = [(bucket, key) for bucket, key in self.names()]
+        if decided_too:
+            names += [(TWINS.encode(), key) for _, key in names]
+        else:
+            names = [name for name, one in zip(names, self._subjects, strict=True) if one.bucket.conflicts != ("none",)]
+        self._wait(
+            lambda: not cluster.copies.hints_left() and all(map(self._replicas_agree, names)),
+            "hints stay, or replicas never become equal",
+        )
+
+    def _is_steady(self) -> bool:
+        cluster = self.cluster
+        if cluster.ring.transition is not None or not cluster.whole() or cluster.filling():
+            return False
+        nodes = [cluster.machines[number].node for number in cluster.awaited()]
+        return all(node is not None and node.view.version == cluster.ring.version for node in nodes)
+
+    def _replicas_agree(self, name: tuple[bytes, bytes]) -> bool:
+        key = self.cluster.locate(*name)
+        stored = [self.cluster.stored(number, key) for number in self.cluster.rings.homes(key)]
+        return len({one and unpack(key, one)[2] for one in stored}) == 1
+
+
+def _report(subject: Subject, verdict: Verdict) -> str:
+    operation = verdict.unexplained
+    assert operation is not None
+    history = sorted(subject.history, key=lambda one: (one.round, one.began_us))
+    same_round = [one for one in history if one.round <= operation.round and one.began_us <= operation.ended_us]
+    lines = dict.fromkeys(f"      round {one.round // 3}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
+    settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
+    allowed = " or ".join(map(str, verdict.allowed[:3]))
+    return "\n".join([f"{settings}: {operation.told}, but the model allows {allowed}", *lines])

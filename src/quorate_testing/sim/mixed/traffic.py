@@ -1,0 +1,157 @@
+"""Draws the requests for one key. Every value and every increment is unique, so a reply shows what it includes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from quorate_testing.sim.mixed.features import TYPES
+from quorate_testing.sim.model.commands import Command
+from quorate_testing.sim.random_streams import SeededRng
+
+KEY: Final = "key"
+TWIN: Final = "twin"
+"""A key in another bucket that `KEY` is copied to and from."""
+LOOK: Final = ("KV.GET", KEY)
+"""Shows the value, its type, its content type and its lifetime."""
+
+_NAMES: Final = ("a", "a", "b", "c")
+_LIFETIMES_MS: Final = (8, 60, 250, 250, 700, 700, 1_500, 4_000, 600_000)
+_READS: Final = {
+    "string": ("GET",),
+    "counter": ("GET",),
+    "hash": ("HGET", "a"),
+    "set": ("SCARD",),
+    "hyperloglog": ("PFCOUNT",),
+}
+
+
+class Request(NamedTuple):
+    commands: tuple[Command, ...]
+    features: tuple[str, ...] = ()
+    wrapper: str = ""
+    """`multi` or `script`; empty for a single command."""
+    watched: bool = False
+
+
+class Traffic:
+    """For one key in one round."""
+
+    def __init__(
+        self, rng: SeededRng, features: frozenset[str], type: str, numbers: Iterator[int], decided: bool, now_ms: int
+    ) -> None:
+        """`type`: that of most commands. `decided`: the key is in a `conflicts=none` bucket."""
+        self._rng = rng
+        self._features = features if decided else features - {"list", "script", "condition"}
+        self._types = [one for one in TYPES if one in self._features] or ["string"]
+        self._type = type if type in self._types else self._types[0]
+        self._numbers = numbers
+        self._decided = decided
+        self._now_ms = now_ms
+
+    def read(self) -> Request:
+        rng = self._rng
+        if "range" in self._features and rng.chance(0.5):
+            return Request((("KV.RANGE", KEY),), ("range",))
+        name, *arguments = rng.choice((_READS.get(self._type, ("EXISTS",)), ("PEXPIRETIME",), ("KV.GET",), ("KV.GET",)))
+        return Request(((name, KEY, *arguments),))
+
+    def write(self, alone: bool, first_client: bool) -> list[Request]:
+        """A write, with the read that it needs. `alone`: no other client writes the key in this round."""
+        rng = self._rng
+        feature = rng.choice(("rename", "multi", "script", "context", "", "", "", ""))
+        if feature not in self._features:
+            command, features = self._command()
+            return [Request((command,), features)]
+        if feature == "context":
+            return self._with_context()
+        if feature == "rename":
+            return self._move(alone) if first_client else []
+        drawn = [self._wrapped_command() for _ in range(1 + rng.below(3 if self._decided else 2))]
+        commands = tuple(command for command, _ in drawn)
+        features = (feature, *(name for _, names in drawn for name in names))
+        watched = feature == "multi" and "condition" in self._features and rng.chance(0.4)
+        return [Request(commands, features + ("condition",) * watched, feature, watched)]
+
+    def late_repeat(self, others: int) -> list[Request]:
+        """A write, `others` more, and then the first again under the same operation id."""
+        first = Request((("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))),), ("repeat", "string"))
+        return [first, *(Request((("SET", KEY, self._text()),)) for _ in range(others)), first]
+
+    def _with_context(self) -> list[Request]:
+        context = f"@{next(self._numbers)}"
+        put = ("KV.PUT", KEY, self._text(), "CTX", context)
+        delete = ("KV.DEL", KEY, "CTX", context)
+        writes = self._rng.choice(((put,), (put,), (delete,), (put, delete), (put, (*put[:2], self._text(), *put[3:]))))
+        return [Request((command,), ("context",)) for command in ((*LOOK, context), *writes)]
+
+    def _move(self, alone: bool) -> list[Request]:
+        """RENAME is not atomic, so its source must have no other writer."""
+        choices = [("COPY", KEY, TWIN, "REPLACE"), ("COPY", TWIN, KEY, "REPLACE"), ("RENAME", TWIN, KEY)]
+        command = self._rng.choice([*choices, ("RENAME", KEY, TWIN)] if alone else choices)
+        return [Request((command,), ("rename",)), Request((("KV.GET", TWIN),))]
+
+    def _wrapped_command(self) -> tuple[Command, tuple[str, ...]]:
+        """Scripts cannot call the KV commands, and MULTI does not isolate them."""
+        command, features = self._command()
+        return (("EXISTS", KEY), ()) if command[0].startswith("KV.") else (command, features)
+
+    def _command(self) -> tuple[Command, tuple[str, ...]]:
+        rng, features = self._rng, self._features
+        type = self._type if rng.chance(0.93) else rng.choice(self._types)
+        if "expire" in features and rng.chance(0.3):
+            name, *arguments = self._lifetime(type)
+            used = ["expire"]
+        elif "reset" in features and rng.chance(0.3):
+            name, *arguments = self._reset(type)
+            used = ["reset", type]
+        else:
+            name, *arguments = self._change(type)
+            used = [type]
+        if "condition" in features and name in ("SET", "PEXPIRE") and rng.chance(0.4):
+            arguments.append(rng.choice(("NX", "XX") if name == "SET" else ("NX", "XX", "GT", "LT")))
+            used.append("condition")
+        return (name, KEY, *arguments), tuple(used)
+
+    def _change(self, type: str) -> Command:
+        name, amount = self._rng.choice(_NAMES), self._amount()
+        choices: dict[str, tuple[Command, ...]] = {
+            "string": (("SET", self._text()), ("APPEND", self._text()), ("KV.PUT", self._text(), "TYPE", "text/csv")),
+            "counter": (("INCRBY", amount),),
+            "hash": (("HSET", name, amount), ("HINCRBY", name, amount), ("HINCRBY", name, amount)),
+            "set": (("SADD", name), ("SADD", self._text())),
+            "zset": (("ZADD", amount, name), ("ZINCRBY", amount, name), ("ZINCRBY", amount, name)),
+            "hyperloglog": (("PFADD", name),),
+            "list": (("RPUSH", self._text()), ("RPUSH", self._text()), ("LPOP",)),
+        }
+        return self._rng.choice(choices[type])
+
+    def _reset(self, type: str) -> Command:
+        name, amount = self._rng.choice(_NAMES), self._amount()
+        choices: dict[str, tuple[Command, ...]] = {
+            "string": (("GETSET", self._text()), ("GETDEL",)),
+            "counter": (("SET", amount), ("GETSET", amount), ("GETDEL",), ("KV.PUT", amount)),
+            "hash": (("HDEL", name), ("HDEL", name), ("HSET", name, self._text())),
+            "set": (("SREM", name), ("SREM", name)),
+            "zset": (("ZREM", name), ("ZREM", name)),
+        }
+        return self._rng.choice((("DEL",), self._rng.choice((("KV.DEL",), ("DEL",))), *choices.get(type, ()) * 2))
+
+    def _lifetime(self, type: str) -> Command:
+        rng = self._rng
+        time = str(rng.choice(_LIFETIMES_MS))
+        choices: list[Command] = [("PEXPIRE", time), ("PEXPIRE", time), ("PERSIST",)]
+        choices.append(("PEXPIREAT", str(self._now_ms + int(time) + rng.below(1_000))))
+        if type in ("string", "counter"):
+            value = self._text() if type == "string" else self._amount()
+            choices += [("SET", value, "PX", time), ("SET", value, "KEEPTTL")]
+            choices.append(rng.choice((("GETEX", "PX", time), ("GETEX", "PERSIST"))))
+            choices.append(("KV.PUT", value, "TTL", rng.choice(("0", "1"))))
+        return rng.choice(choices)
+
+    def _text(self) -> str:
+        return f"v{next(self._numbers)}"
+
+    def _amount(self) -> str:
+        """Random enough that different sets of increments have different sums."""
+        return str((1 + self._rng.below(999_999)) * self._rng.choice((1, 1, 1, -1)))

@@ -1,0 +1,40 @@
+"""Lets straight-line code say "either of these is allowed", and runs it once for each combination."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeVar
+
+Item = TypeVar("Item")
+
+
+class Chooser:
+    """Follows the given choices, then takes the first option and remembers the others."""
+
+    def __init__(self, given: tuple[int, ...]) -> None:
+        self._given = given
+        self._made: tuple[int, ...] = ()
+        self.untried: list[tuple[int, ...]] = []
+
+    def one_of(self, options: Sequence[Item]) -> Item:
+        if len(options) == 1:
+            return options[0]
+        if len(self._made) < len(self._given):
+            index = self._given[len(self._made)]
+        else:
+            index = 0
+            self.untried += [(*self._made, other) for other in range(1, len(options))]
+        self._made += (index,)
+        return options[index]
+
+    def maybe(self) -> bool:
+        return self.one_of((False, True))
+
+
+def every_way(run: Callable[[Chooser], Item]) -> Iterator[Item]:
+    """The result of `run` for each combination of its choices."""
+    waiting: list[tuple[int, ...]] = [()]
+    while waiting:
+        chooser = Chooser(waiting.pop())
+        yield run(chooser)
+        waiting += chooser.untried

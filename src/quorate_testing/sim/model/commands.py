@@ -1,0 +1,343 @@
+"""What each command replies, and how it changes the facts that it sees. The same alone, in MULTI and in a script."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate_testing.sim.model.facts import (
+    HASH,
+    HYPERLOGLOG,
+    LIST,
+    LONG_AGO,
+    NEVER,
+    SET,
+    SORTED_SET,
+    STRING,
+    Fact,
+    Moment,
+    is_number,
+    is_text,
+    lifetimes_in,
+)
+from quorate_testing.sim.model.key import Key, Refused, Step
+
+Command = tuple[str, ...]
+
+READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
+CONTEXT: Final = "context"
+"""The type of a fact that records what a client has read. It belongs to no key."""
+
+_TYPES: Final = {"H": HASH, "S": SET, "Z": SORTED_SET}
+
+
+class Error(NamedTuple):
+    code: str
+
+
+class Row(NamedTuple):
+    """One sibling in the reply of KV.GET. For a collection, `content_type` is its type."""
+
+    value: object
+    content_type: str
+    ends: tuple[Moment, ...]
+    """Its expiry lies within one of these."""
+
+
+def run(step: Step, command: Command) -> object:
+    """Change `step.facts`, and return the reply. A `Moment` in it stands for any time within its bounds."""
+    name, key, *arguments = command
+    try:
+        for run_group in (_strings, _collections, _lists, _lifetimes, _keys, _contexts):
+            if name in _NAMES[run_group.__name__]:
+                return run_group(step, Key(step, key), [name, *arguments])
+    except Refused as refused:
+        return Error(str(refused))
+    raise ValueError(f"the model has no command {name}")
+
+
+_NAMES: Final = {
+    "_strings": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
+    "_collections": (
+        *("HSET", "HINCRBY", "HDEL", "HGET", "SADD", "SREM", "SCARD"),
+        *("ZADD", "ZINCRBY", "ZREM", "PFADD", "PFCOUNT"),
+    ),
+    "_lists": ("RPUSH", "LPOP"),
+    "_lifetimes": ("PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX", "PEXPIRETIME"),
+    "_keys": ("DEL", "EXISTS", "COPY", "RENAME"),
+    "_contexts": ("KV.GET", "KV.RANGE", "KV.PUT", "KV.DEL", "WATCH"),
+}
+
+
+def _put(key: Key, value: str, content_type: str = "", own_end: Moment | None = None) -> None:
+    key.clear()
+    key.add(STRING, "", value, content_type)
+    key.begin(own_end)
+
+
+def _strings(step: Step, key: Key, words: list[str]) -> object:
+    match words:
+        case ["GET"]:
+            return key.get(STRING)
+        case ["SET", value, *options]:
+            if ("NX" in options and key.type) or ("XX" in options and not key.type):
+                return None
+            end = step.now.plus(int(options[1])) if options[:1] == ["PX"] else None
+            _put(key, value, own_end=_passed_on(step, key) if "KEEPTTL" in options else end)
+            return "OK"
+        case ["GETSET", value]:
+            old = key.get(STRING)
+            _put(key, value)
+            return old
+        case ["GETDEL"]:
+            old = key.get(STRING)
+            if old is not None or key.choose.maybe():
+                key.clear()
+            return old
+        case ["APPEND", more]:
+            value, content_type = key.string()
+            counted = not all(map(is_text, key.facts()))
+            _put(key, value + more, "" if counted else content_type, _passed_on(step, key))
+            return len(value + more)
+        case ["INCRBY", amount]:
+            return _increment(key, STRING, "", int(amount))
+    raise ValueError(words)
+
+
+def _passed_on(step: Step, key: Key) -> Moment | None:
+    """The key's own lifetime, for a value that replaces or copies it. The time that this takes may be added."""
+    end = key.own_end
+    return end and Moment(end.earliest - (spread := step.now.latest - step.now.earliest), end.latest + spread)
+
+
+def _increment(key: Key, type: str, name: str, amount: int) -> int:
+    old = key.get(type, name) or "0"
+    if not is_number(old):
+        raise Refused("ERR")
+    key.add(type, name, amount)
+    key.changed()
+    return int(old) + amount
+
+
+def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
+    old = key.get(type, name)
+    # Adding what is there still wins over a concurrent removal. It need not count as a write otherwise.
+    if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
+        return 0
+    key.remove(type, name)
+    key.add(type, name, value)
+    key.changed()
+    return int(old is None)
+
+
+def _collections(step: Step, key: Key, words: list[str]) -> object:
+    match words:
+        case ["HSET", name, value]:
+            return _assign(step, key, HASH, name, value)
+        case ["SADD", name]:
+            return _assign(step, key, SET, name, "")
+        case ["ZADD", score, name]:
+            return _assign(step, key, SORTED_SET, name, score)
+        case ["PFADD", name]:
+            return _assign(step, key, HYPERLOGLOG, name, "")
+        case ["HINCRBY", name, amount]:
+            return _increment(key, HASH, name, int(amount))
+        case ["ZINCRBY", amount, name]:
+            return str(_increment(key, SORTED_SET, name, int(amount)))
+        case ["HDEL" | "SREM" | "ZREM" as command, name]:
+            type = _TYPES[command[0]]
+            if key.get(type, name) is None:
+                return 0
+            key.remove(type, name)
+            key.changed()
+            return 1
+        case ["HGET", name]:
+            return key.get(HASH, name)
+        case ["SCARD" | "PFCOUNT" as command]:
+            key.expect(SET if command == "SCARD" else HYPERLOGLOG)
+            return len({fact.name for fact in key.facts()})
+    raise ValueError(words)
+
+
+def _lists(step: Step, key: Key, words: list[str]) -> object:
+    key.expect(LIST)
+    old: tuple[str, ...] = key.facts()[0].value if key.type else ()
+    new = (*old, words[1]) if words[0] == "RPUSH" else old[1:]
+    if new == old:
+        return None
+    key.remove(LIST, "")
+    if new:
+        key.add(LIST, "", new)
+    key.changed()
+    return len(new) if words[0] == "RPUSH" else old[0]
+
+
+def _lifetimes(step: Step, key: Key, words: list[str]) -> object:
+    match words:
+        case ["PEXPIRETIME"]:
+            return -2 if not key.type else -1 if key.end == NEVER else key.end
+        case ["PEXPIRE" | "PEXPIREAT" as command, time, *condition]:
+            end = step.now.plus(int(time)) if command == "PEXPIRE" else Moment(int(time), int(time))
+            if not key.type or (condition and not _holds(condition[0], key, end)):
+                return 0
+            if end.is_before(step.now, key.choose):
+                key.clear()
+            else:
+                key.expire(end)
+            return 1
+        case ["PERSIST"]:
+            return _persist(key)
+        case ["GETEX", *options]:
+            value = key.get(STRING)
+            if options == ["PERSIST"]:
+                _persist(key)
+            elif value is not None:
+                key.expire(step.now.plus(int(options[1])))
+            return value
+    raise ValueError(words)
+
+
+def _persist(key: Key) -> int:
+    had_one = key.end != NEVER
+    if had_one or (key.type and key.choose.maybe()):
+        key.expire(NEVER)
+    return int(had_one)
+
+
+def _holds(condition: str, key: Key, end: Moment) -> bool:
+    if condition in ("NX", "XX"):
+        return (key.end == NEVER) == (condition == "NX")
+    return key.end.is_before(end, key.choose) == (condition == "GT")
+
+
+def _keys(step: Step, key: Key, words: list[str]) -> object:
+    match words:
+        case ["EXISTS"]:
+            return int(bool(key.type))
+        case ["DEL"]:
+            key.clear()
+            return int(bool(key.type))
+        case ["COPY", target, "REPLACE"]:
+            return int(_copy(step, key, Key(step, target)))
+        case ["RENAME", target]:
+            if not _copy(step, key, Key(step, target)):
+                raise Refused("ERR")
+            key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
+            return "OK"
+    raise ValueError(words)
+
+
+def _copy(step: Step, source: Key, target: Key) -> bool:
+    if source.type == STRING:
+        value, content_type = source.string()
+        counted = not all(map(is_text, source.facts()))
+        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source))
+    elif source.type:
+        target.clear()
+        items = {"": source.facts()[0].value} if source.type == LIST else source.items()
+        for name, item in items.items():
+            target.add(source.type, name, item)
+        target.begin(_passed_on(step, source))
+    return bool(source.type)
+
+
+def _contexts(step: Step, key: Key, words: list[str]) -> object:
+    """A context is named by the client, such as `@7`. `KV.GET key @7` and `WATCH key @7` record one."""
+    match words:
+        case ["KV.GET" | "KV.RANGE" | "WATCH" as command, *names]:
+            for name in names:
+                seen = frozenset(key.all), _visible(key)
+                step.facts.add(Fact(step.write, "", CONTEXT, name, seen, "", LONG_AGO))
+            return "OK" if command == "WATCH" else _rows(step, key)
+        case ["KV.PUT" | "KV.DEL" as command, *arguments]:
+            value = arguments.pop(0) if command == "KV.PUT" else ""
+            options = dict(zip(arguments[::2], arguments[1::2], strict=True))
+            if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"], True):
+                return _rows(step, key)
+            if "CTX" in options and step.conflicts == "siblings":
+                key.clear(_context(step, options["CTX"])[0].__contains__)
+            elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
+                key.clear(lambda fact: is_text(fact) or fact in _context(step, options["CTX"])[0])
+            else:
+                key.clear()
+            if command == "KV.PUT":
+                key.add(STRING, "", value, options.get("TYPE", ""))
+                seconds = options.get("TTL")
+                key.begin(None if seconds is None else step.now.plus(1000 * int(seconds)) if int(seconds) else NEVER)
+            return "OK"
+    raise ValueError(words)
+
+
+def _visible(key: Key) -> frozenset[Fact]:
+    return frozenset(key.live if key.type else ())
+
+
+def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
+    """All facts that the read saw, and those of them that had not expired."""
+    found: tuple[frozenset[Fact], frozenset[Fact]]
+    found = next(fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name))
+    return found
+
+
+def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
+    """Does a condition hold? It may also fail because of a write that left the value as it was."""
+    seen = _context(step, context)[1]
+    return (seen == _visible(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
+
+
+def _rows(step: Step, key: Key) -> list[Row]:
+    if not key.type:
+        return []
+    if key.type != STRING:
+        return [Row(_whole(key), key.type, (key.end,))]
+    siblings = [fact for fact in key.facts() if is_text(fact)]
+    ends = (key.end,) if len(siblings) < 2 else tuple(one.end for one in lifetimes_in(key.live))
+    if step.conflicts != "siblings" or not siblings:
+        return [Row(*key.string(), ends)]
+    if len(siblings) == len(key.facts()):
+        return [Row(fact.value, fact.content_type, ends) for fact in siblings]
+    # Increments add to the latest sibling.
+    latest = key.choose.one_of(siblings)
+    others = [fact for fact in siblings if fact is not latest]
+    key.live = [fact for fact in key.live if fact not in others]
+    return [Row(*key.string(), ends), *(Row(fact.value, fact.content_type, ends) for fact in others)]
+
+
+def _whole(key: Key) -> object:
+    if key.type == LIST:
+        return list(key.facts()[0].value)
+    items = key.items()
+    return sorted(items) if key.type == SET else len(items) if key.type == HYPERLOGLOG else items
+
+
+def keep_latest_sibling(step: Step, name: str) -> None:
+    """What a bucket may do to a key when it stops keeping siblings."""
+    siblings = sorted(fact for fact in step.facts if fact.key == name and is_text(fact))
+    if len(siblings) > 1:
+        kept = step.choose.one_of(siblings)
+        step.facts -= {fact for fact in siblings if fact is not kept and step.choose.maybe()}
+
+
+def matches(allowed: object, reply: object) -> bool:
+    """Is `reply` what the model returned as `allowed`?"""
+    if isinstance(allowed, Moment):
+        return isinstance(reply, int) and allowed.earliest <= (reply or NEVER.earliest) <= allowed.latest
+    if isinstance(allowed, Row):
+        return (
+            isinstance(reply, tuple)
+            and allowed[:2] == reply[:2]
+            and any(matches(end, reply[2]) for end in allowed.ends)
+        )
+    if isinstance(allowed, list) and allowed and isinstance(allowed[0], Row):
+        return (
+            isinstance(reply, list)
+            and len(reply) == len(allowed)
+            and all(any(matches(row, found) for found in reply) for row in allowed)
+        )
+    return allowed == reply
+
+
+def matches_all(allowed: Sequence[object] | None, replies: Sequence[object] | None) -> bool:
+    if allowed is None or replies is None:
+        return allowed is replies
+    return len(allowed) == len(replies) and all(map(matches, allowed, replies))

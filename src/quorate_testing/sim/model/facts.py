@@ -1,0 +1,149 @@
+"""A key is a set of facts. A write removes some facts that it sees, and adds new ones.
+
+Concurrent writes merge by one rule: a fact holds if some write added it and none removed it. So every increment counts
+until a reset has seen it, and a member that was added concurrently survives its removal.
+
+Where the clocks decide between concurrent facts, the model allows each of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from quorate_testing.sim.model.choices import Chooser
+
+STRING: Final = "string"
+HASH: Final = "hash"
+SET: Final = "set"
+SORTED_SET: Final = "zset"
+HYPERLOGLOG: Final = "hyperloglog"
+LIST: Final = "list"
+LIFETIME: Final = "lifetime"
+
+
+class Moment(NamedTuple):
+    """A time in Unix milliseconds that is only known to lie between two bounds."""
+
+    earliest: float
+    latest: float
+
+    def plus(self, milliseconds: float) -> Moment:
+        return Moment(self.earliest + milliseconds, self.latest + milliseconds)
+
+    def surely_before(self, other: Moment) -> bool:
+        return self.latest < other.earliest
+
+    def is_before(self, other: Moment, choose: Chooser) -> bool:
+        return self.surely_before(other) or (not other.surely_before(self) and choose.maybe())
+
+
+NEVER: Final = Moment(inf, inf)
+LONG_AGO: Final = Moment(0, 0)
+
+# How a lifetime came about. When lifetimes are concurrent, a higher rank beats a lower one.
+KEPT: Final = 0
+"""By a write to an existing key, which keeps the key's own lifetime or restarts the bucket's."""
+CREATED: Final = 1
+"""By a write that created the key."""
+COMMANDED: Final = 2
+"""By SET, or by a command such as EXPIRE or PERSIST."""
+
+
+class Lifetime(NamedTuple):
+    since: Moment
+    """When the value that it applies to was created."""
+    end: Moment
+    own: bool
+    """False if it is the bucket's `ttl`, which every write restarts."""
+    rank: int
+    origin: int
+    """The write that created the value."""
+
+
+class Fact(NamedTuple):
+    write: int
+    key: str
+    type: str
+    name: str
+    """The field or member."""
+    value: Any
+    """An `int` is an increment. Otherwise a text, the elements of a list, or a `Lifetime`."""
+    content_type: str
+    at: Moment
+
+
+class State(NamedTuple):
+    """What one command knows."""
+
+    facts: frozenset[Fact] = frozenset()
+    removed: frozenset[Fact] = frozenset()
+
+    def merge(self, other: State) -> State:
+        removed = self.removed | other.removed
+        return State((self.facts | other.facts) - removed, removed)
+
+
+def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
+    """When a lifetime ends and no other outlasts it, everything that was written before its end is gone."""
+    lifetimes = lifetimes_in(facts)
+    strings = any(is_text(fact) for fact in facts)
+    for lifetime in sorted(lifetimes, key=lambda one: one.end, reverse=True):
+        if lifetime.end == NEVER or not lifetime.end.is_before(now, choose):
+            continue
+        if not any(_outlasts(other, lifetime, strings, choose) for other in lifetimes if other is not lifetime):
+            late = {fact.at: True for fact in facts}
+            late = {at: lifetime.end.is_before(at, choose) for at in late}
+            return [fact for fact in facts if late[fact.at] and fact.value is not lifetime]
+    return facts
+
+
+def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Lifetime | None:
+    """The one lifetime of unexpired facts: of concurrent ones, the longest."""
+    lifetimes = [one for one in lifetimes_in(facts) if not one.end.surely_before(now)]
+    strings = any(is_text(fact) for fact in facts)
+    best = [one for one in lifetimes if not any(_surely_beats(other, one, strings) for other in lifetimes)]
+    return choose.one_of(best or lifetimes) if lifetimes else None
+
+
+def _outlasts(one: Lifetime, other: Lifetime, strings: bool, choose: Chooser) -> bool:
+    if _surely_beats(other, one, strings) or other.end.surely_before(one.since):
+        return False
+    if one.end.surely_before(other.end):
+        return False
+    return (_surely_beats(one, other, strings) and one.since.surely_before(other.end)) or choose.maybe()
+
+
+def _surely_beats(one: Lifetime, other: Lifetime, strings: bool) -> bool:
+    if strings and one.origin != other.origin:
+        return False  # Siblings keep their own lifetimes.
+    if one.rank == COMMANDED and one.own and other.rank == KEPT:
+        return True
+    comparable = one.rank == COMMANDED or not (one.own or other.own)
+    return comparable and other.end.surely_before(one.end)
+
+
+def lifetimes_in(facts: Iterable[Fact]) -> list[Lifetime]:
+    return [fact.value for fact in facts if fact.type == LIFETIME]
+
+
+def is_text(fact: Fact) -> bool:
+    """Is it a sibling of a plain value?"""
+    return fact.type == STRING and isinstance(fact.value, str)
+
+
+def is_number(text: str) -> bool:
+    return text.removeprefix("-").isdigit()
+
+
+def total(facts: Collection[Fact], choose: Chooser) -> tuple[str, str]:
+    """The value and content type of a string, field or score: one assigned value plus all increments."""
+    assigned = [fact for fact in facts if isinstance(fact.value, str)]
+    increments = [fact.value for fact in facts if isinstance(fact.value, int)]
+    if not assigned:
+        return str(sum(increments)), "application/json"
+    latest = choose.one_of(assigned)
+    if not increments or not is_number(latest.value):
+        return latest.value, latest.content_type
+    return str(int(latest.value) + sum(increments)), "application/json"

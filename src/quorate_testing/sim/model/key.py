@@ -1,0 +1,163 @@
+"""One key as one command sees it: the few ways to read and change facts that all commands are made of."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from quorate_testing.sim.model.choices import Chooser
+from quorate_testing.sim.model.facts import (
+    COMMANDED,
+    CREATED,
+    KEPT,
+    LIFETIME,
+    LONG_AGO,
+    NEVER,
+    STRING,
+    Fact,
+    Lifetime,
+    Moment,
+    is_text,
+    lifetime_of,
+    lifetimes_in,
+    total,
+    unexpired,
+)
+
+
+class Refused(Exception):
+    """The command replies with this error code, and changes nothing."""
+
+
+@dataclass(slots=True)
+class Step:
+    """One command in progress. It changes `facts`."""
+
+    write: int
+    now: Moment
+    conflicts: str
+    ttls_ms: dict[str, int]
+    """For each key, the `ttl` of its bucket."""
+    alone: bool
+    """No other write is concurrent, so what has expired is gone for good."""
+    first_of_round: int
+    """Writes with lower numbers are known to all replicas."""
+    facts: set[Fact]
+    unseen: list[Fact]
+    """Siblings that it has not seen, and may be later than by the clock."""
+    overruled: set[Fact]
+    choose: Chooser
+
+
+class Key:
+    def __init__(self, step: Step, name: str) -> None:
+        self._step = step
+        self.name = name
+        self.choose = choose = step.choose
+        self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
+        self.live = self._without_expired_siblings(unexpired(self.all, step.now, choose))
+        types = sorted({fact.type for fact in self.live} - {LIFETIME})
+        self.type = choose.one_of(types) if types else ""
+        """Empty if the key does not exist. If concurrent writes left several types, one hides the others."""
+        self.hides_another_type = len(types) > 1
+        self.lifetime = lifetime_of(self.live, step.now, choose) if types else None
+
+    def _without_expired_siblings(self, facts: list[Fact]) -> list[Fact]:
+        siblings = [fact for fact in facts if is_text(fact)]
+        lifetimes = lifetimes_in(facts)
+        if len(siblings) < 2 or all(self._step.now.surely_before(one.end) for one in lifetimes):
+            return facts
+        kept = self.choose.one_of(siblings)
+        expired = [fact for fact in siblings if fact is not kept and self.choose.maybe()]
+        return [fact for fact in facts if fact not in expired]
+
+    # Reading.
+
+    @property
+    def end(self) -> Moment:
+        return self.lifetime.end if self.lifetime else NEVER
+
+    @property
+    def own_end(self) -> Moment | None:
+        """None unless a command gave the key its lifetime."""
+        return self.lifetime.end if self.lifetime and self.lifetime.own else None
+
+    def expect(self, type: str) -> None:
+        if self.type not in ("", type):
+            raise Refused("WRONGTYPE")
+
+    def facts(self, name: str | None = None) -> list[Fact]:
+        return [fact for fact in self.live if fact.type == self.type and name in (None, fact.name)]
+
+    def get(self, type: str, name: str = "") -> str | None:
+        self.expect(type)
+        facts = self.facts(name)
+        return total(facts, self.choose)[0] if facts else None
+
+    def items(self) -> dict[str, str]:
+        return {name: total(self.facts(name), self.choose)[0] for name in sorted({f.name for f in self.facts()})}
+
+    def string(self) -> tuple[str, str]:
+        """The value and its content type; both empty if the key does not exist."""
+        self.expect(STRING)
+        return total(self.facts(), self.choose) if self.type else ("", "")
+
+    # Writing.
+
+    def add(self, type: str, name: str, value: Any, content_type: str = "") -> None:
+        step = self._step
+        if step.alone:
+            self._remove([fact for fact in self.all if fact not in self.live])
+        fact = Fact(step.write, self.name, type, name, value, content_type, LONG_AGO if step.alone else step.now)
+        step.facts.add(fact)
+        self.live = [*self.live, fact]
+
+    def remove(self, type: str, name: str) -> None:
+        self._remove([fact for fact in self.all if (fact.type, fact.name) == (type, name)])
+
+    def clear(self, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
+        """Remove the value, or as much of it as a context covers."""
+        self._remove([fact for fact in self.all if covered(fact)])
+        self.lifetime = None
+        if self._step.conflicts == "lww" and self._step.unseen and not self.choose.maybe():
+            self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
+
+    def _remove(self, facts: Iterable[Fact]) -> None:
+        gone = set(facts)
+        self._step.facts -= gone
+        self.live = [fact for fact in self.live if fact not in gone]
+
+    def begin(self, own_end: Moment | None, rank: int = COMMANDED) -> None:
+        """Give a new value its lifetime: `own_end`, or else the bucket's."""
+        since = LONG_AGO if self._step.alone else self._step.now
+        end = own_end or self._bucket_end()
+        self.add(LIFETIME, "", Lifetime(since, end, own_end is not None, rank, self._step.write))
+
+    def expire(self, end: Moment) -> None:
+        self._replace_lifetime(end, True, COMMANDED)
+
+    def changed(self) -> None:
+        """After a write to a part of the value: keep the key's own lifetime, or else restart the bucket's."""
+        lifetimes = [fact for fact in self.live if fact.type == LIFETIME]
+        if len(lifetimes) == len(self.live):
+            self._remove(lifetimes)
+        elif not self.type:
+            self._remove(lifetimes)
+            self.begin(None, CREATED)
+        elif self.lifetime is None or not self.lifetime.own:
+            recent = any(fact.value.rank > KEPT and fact.write >= self._step.first_of_round for fact in lifetimes)
+            self._replace_lifetime(self._bucket_end(), False, CREATED if recent and not self._step.alone else KEPT)
+        elif not self._step.alone:
+            # For the case that a concurrent delete removes the lifetime, but not this write.
+            self.add(LIFETIME, "", self.lifetime._replace(rank=KEPT))
+
+    def _replace_lifetime(self, end: Moment, own: bool, rank: int) -> None:
+        since = min([one.since for one in lifetimes_in(self.live)], default=LONG_AGO)
+        origin = self.lifetime.origin if self.lifetime else self._step.write
+        self._remove([fact for fact in self.live if fact.type == LIFETIME])
+        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin))
+
+    def _bucket_end(self) -> Moment:
+        ttl_ms = self._step.ttls_ms[self.name]
+        return self._step.now.plus(ttl_ms) if ttl_ms else NEVER

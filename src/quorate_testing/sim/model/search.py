@@ -1,0 +1,260 @@
+"""Searches for an explanation of one key's history: an order of its operations, and what each of them saw.
+
+- In a `conflicts=none` bucket, an operation sees all that come before it, and the order respects real time. That is
+  linearizability.
+- In an always-writable bucket, it sees the acknowledged operations whose quorums overlap with its own, and any of the
+  others. Where operations do not overlap, this leaves one possibility.
+- An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial, reduce
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from quorate_testing.sim.model import commands
+from quorate_testing.sim.model.choices import Chooser, every_way
+from quorate_testing.sim.model.commands import READS, Command
+from quorate_testing.sim.model.facts import Fact, Moment, State, is_text
+from quorate_testing.sim.model.key import Key, Step
+
+STEPS_MAX: Final = 60_000
+"""After so many simulated commands, the search gives up on a key."""
+COMMANDS_MAX: Final = 8
+"""In one operation."""
+KEEP_LATEST: Final = "KEEP-LATEST"
+"""Not a command: stands for a change of `conflicts`."""
+
+_REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
+
+
+@dataclass(slots=True)
+class Operation:
+    """Commands that take effect together."""
+
+    commands: tuple[Command, ...]
+    replies: list[object] | None = None
+    """None if the outcome is unknown, or if a watched transaction did not run."""
+    known: bool = True
+    began_us: int = 0
+    ended_us: int = 0
+    clock: Moment = field(default=Moment(0, 0))
+    """What the nodes' clocks showed meanwhile."""
+    round: int = 0
+    """Between rounds, the cluster is healthy and all replicas become equal."""
+    conflicts: tuple[str, ...] = ("siblings",)
+    """Both kinds while the bucket changes."""
+    ttls_ms: dict[str, int] = field(default_factory=dict)
+    region: str = ""
+    overlaps: bool = True
+    """False if fallbacks may have replaced replicas."""
+    any_reply: bool = False
+    """It is done, but the reply says nothing about this key."""
+    watched: str = ""
+    """The context of the WATCH that it depends on."""
+    follows: Operation | None = None
+    """The read whose context it uses."""
+    told: str = ""
+    """For reports."""
+
+    @property
+    def decided(self) -> bool:
+        return self.conflicts == ("none",)
+
+    @property
+    def reads_only(self) -> bool:
+        return all(words[0] in READS and not words[-1].startswith("@") for words in self.commands)
+
+
+class Verdict(NamedTuple):
+    complete: bool
+    """False if the search gave up."""
+    unexplained: Operation | None = None
+    """The operation at which the longest explanation ends."""
+    allowed: tuple[object, ...] = ()
+    """Some replies that it could have had."""
+
+
+def must_see(first: Operation, second: Operation) -> bool:
+    """If `first` takes effect, must `second` see it?"""
+    if second.follows is first:
+        return True
+    if KEEP_LATEST in (first.commands[0][0], second.commands[0][0]):
+        return first.round < second.round
+    if first.reads_only and not (first.decided and second.decided):
+        return first.round < second.round
+    if first.ended_us > second.began_us or (first.began_us == second.ended_us and first.round == second.round):
+        return False
+    if first.decided and not first.known:
+        # It may take effect until another write of the key succeeds.
+        return _replaces_all(second) if second.decided else first.round < second.round and second.conflicts[0] != "none"
+    if first.round < second.round or (first.decided and second.decided):
+        return True
+    return first.known and first.overlaps and second.overlaps and first.region == second.region
+
+
+def _replaces_all(operation: Operation) -> bool:
+    return operation.known and any(
+        (words[0], reply) in (("SET", "OK"), ("DEL", 1))
+        for words, reply in zip(operation.commands, operation.replies or (), strict=False)
+    )
+
+
+def explain(history: Sequence[Operation]) -> Verdict:
+    """Does the model allow this history of one key?"""
+    return _Search(history).verdict()
+
+
+class _GivenUp(Exception):
+    pass
+
+
+_Recent = tuple[tuple[int, State], ...]
+"""Operations that some later ones need not see, each with the state that it left."""
+
+
+class _Search:
+    """Depth first. Sets of operations are bit masks."""
+
+    def __init__(self, history: Sequence[Operation]) -> None:
+        self._history = history = sorted(history, key=lambda one: (one.round, one.began_us))
+        numbers = range(len(history))
+        self._before = [_mask(i for i in numbers if i != j and must_see(history[i], history[j])) for j in numbers]
+        self._after = [_mask(j for j in numbers if self._before[j] >> i & 1) for i in numbers]
+        self._known = _mask(i for i in numbers if history[i].known)
+        self._writes = _mask(i for i in numbers if not history[i].reads_only)
+        # A range shows only decided values, but not always the latest.
+        self._see_all = _mask(i for i in numbers if history[i].decided and history[i].commands[0][0] != "KV.RANGE")
+        self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
+        self._first_of_round = {history[i].round: i for i in reversed(numbers)}
+        self._failed: set[tuple[int, State, _Recent]] = set()
+        self._steps = 0
+        self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
+
+    def verdict(self) -> Verdict:
+        try:
+            if self._extend(0, State(), ()):
+                return Verdict(True)
+        except _GivenUp:
+            return Verdict(False)
+        _, number, common, recent = self._furthest
+        self._steps = 0
+        allowed = {repr(replies): replies for replies, _ in self._outcomes(number, common, recent)}
+        return Verdict(True, self._history[number], tuple(allowed.values()))
+
+    def _extend(self, done: int, common: State, recent: _Recent) -> bool:
+        """Can the rest be explained? `common` is the state that all remaining operations see."""
+        common, recent = self._fold(done, common, recent)
+        done = self._with_reads(done, common, recent)
+        if not self._known & ~done:
+            return True
+        if (done, common, recent) in self._failed:
+            return False
+        ready = self._ready(done)
+        progress = (done & self._known).bit_count()
+        if progress > self._furthest[0] and self._history[ready[0]].known:
+            self._furthest = progress, ready[0], common, recent
+        for number in ready:
+            if self._writes >> number & 1:
+                for state in self._explanations(number, common, recent):
+                    if self._extend(done | 1 << number, common, (*recent, (number, state))):
+                        return True
+                if not self._history[number].known and self._extend(done | 1 << number, common, recent):
+                    return True
+        self._failed.add((done, common, recent))
+        return False
+
+    def _ready(self, done: int) -> list[int]:
+        return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
+
+    def _with_reads(self, done: int, common: State, recent: _Recent) -> int:
+        """A read changes nothing, so it can be placed as soon as it is explained."""
+        tried = self._writes
+        while reads := [i for i in self._ready(done) if not tried >> i & 1]:
+            tried |= _mask(reads)
+            done |= _mask(i for i in reads if next(self._explanations(i, common, recent), None) is not None)
+        return done
+
+    def _fold(self, done: int, common: State, recent: _Recent) -> tuple[State, _Recent]:
+        remaining = (1 << len(self._history)) - 1 & ~done & ~self._see_all
+        rest = []
+        for number, state in recent:
+            if remaining & ~self._after[number]:
+                rest.append((number, state))
+            else:
+                common = common.merge(state)
+        return (common, tuple(sorted(rest))) if rest else (State(common.facts), ())
+
+    def _explanations(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
+        """The states that an operation can leave if it replies as it did."""
+        operation = self._history[number]
+        found = set()
+        for replies, state in self._outcomes(number, common, recent):
+            fits = not operation.known or operation.any_reply or commands.matches_all(replies, operation.replies)
+            if fits and state not in found:
+                found.add(state)
+                yield state
+
+    def _outcomes(self, number: int, common: State, recent: _Recent) -> Iterator[tuple[list[object] | None, State]]:
+        siblings = {
+            fact for state in (common, *(state for _, state in recent)) for fact in state.facts if is_text(fact)
+        }
+        for view in self._views(number, common, recent):
+            yield from every_way(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
+
+    def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
+        """What an operation may have seen, the most first."""
+        operation = self._history[number]
+        required = -1 if self._see_all >> number & 1 else self._before[number]
+        seen = reduce(State.merge, [state for other, state in recent if required >> other & 1], common)
+        optional = [state for other, state in recent if not required >> other & 1]
+        # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
+        blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS and operation.follows is None
+        tried = set()
+        for start in (seen, State()) if blind else (seen,):
+            for count in range(len(optional), -1, -1):
+                for states in combinations(optional, count):
+                    view = reduce(State.merge, states, start)
+                    if view not in tried and (view.facts or start is seen or not operation.reads_only):
+                        tried.add(view)
+                        yield view
+
+    def _apply(
+        self, number: int, view: State, unseen: list[Fact], choose: Chooser
+    ) -> tuple[list[object] | None, State]:
+        self._steps += 1
+        if self._steps > STEPS_MAX:
+            raise _GivenUp
+        operation = self._history[number]
+        concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
+        step = Step(
+            write=number * COMMANDS_MAX,
+            now=operation.clock,
+            conflicts=choose.one_of(operation.conflicts),
+            ttls_ms=operation.ttls_ms,
+            alone=not (concurrent & ~self._see_all if operation.decided else concurrent or not operation.overlaps),
+            first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
+            facts=set(view.facts),
+            unseen=unseen,
+            overruled=set(),
+            choose=choose,
+        )
+        if operation.watched and not commands.is_unchanged(
+            step, Key(step, operation.commands[0][1]), operation.watched
+        ):
+            return None, view
+        replies: list[object] = []
+        for words in operation.commands:
+            if words[0] == KEEP_LATEST:
+                commands.keep_latest_sibling(step, words[1])
+            else:
+                replies.append(commands.run(step, words))
+            step.write += 1
+        return replies, State(frozenset(step.facts), view.removed | (view.facts - step.facts) | step.overruled)
+
+
+def _mask(numbers: Iterator[int] | list[int]) -> int:
+    return sum(1 << number for number in numbers)
