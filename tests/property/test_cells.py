@@ -1,169 +1,272 @@
-"""Cells against a twin that keeps the whole history: whatever three replicas do, a hash reads as the history says."""
+"""Typed values against a twin that keeps the whole history: whatever three replicas do, they read as the history says.
+
+Each increment adds its own power of 4, so a total shows how often each one is in it.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import random
+from dataclasses import dataclass
+from itertools import permutations
 
-from hypothesis import given, settings
-from hypothesis import strategies as st
+import pytest
 
+from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.dotted_version_vectors import context_of, sync
-from quorate.core.cells import HASH, cells_of_type, values
-from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
-from quorate.core.record import Record, check, decode_record, encode_record
+from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
+from quorate.core.cells import COUNTER, EXPIRY, HASH, has_names, values
+from quorate.core.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
+from quorate.core.record import TOMBSTONE, VALUE, Context, Record, check, decode_record, encode_record
+from quorate.core.store import GetResult, got
+from quorate.core.sums import MARKS_KEPT_MS, mark_cells, with_marks
+from quorate.core.tombstone_collection import collected
 
-REPLICAS = 3
-NAMES = (b"a", b"b")
+SEEDS = range(8)
+HISTORIES = 25
+"""For each seed."""
+INCREMENTS_MAX = 30
 NOTHING = Record({}, [])
+FIELDS = (HASH + b"a", HASH + b"b")
+NEVER = 1 << 62
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Event:
-    """One write. `past`: all events that its replica knew."""
+    """One write. `past`: the events that its writer had seen."""
 
-    number: int
-    actor: int
-    time: int
+    now_ms: int
     past: frozenset[Event]
-    assigned: dict[bytes, int] = field(default_factory=dict, hash=False, compare=False)
-    sums: dict[bytes, int] = field(default_factory=dict, hash=False, compare=False)
-    """What its actor has added to a field, all in all, as far as nobody had replaced that."""
-    removed: frozenset[bytes] = frozenset()
+    name: bytes = b""
+    amount: int = 0
+    resets: tuple[bytes, ...] = ()
+    expiry_ms: int = NEVER
+    """Of the key after it, as its replica saw that."""
+    sets_lifetime: bool = False
 
 
 Known = frozenset[Event]
 
 
-def standing(known: Known, name: bytes) -> list[Event]:
-    """The events that count for a field, by the definition: quadratic, and without any version vector."""
-
-    def replaces(later: Event, event: Event) -> bool:
-        if event not in later.past:
-            return False
-        own = later.actor == event.actor and name in later.sums and name in event.sums
-        return own or name in later.assigned or name in later.removed
-
-    touching = [event for event in known if name in event.assigned or name in event.sums]
-    return [event for event in touching if not any(replaces(later, event) for later in known)]
+def totals(found: GetResult) -> dict[bytes, int]:
+    if found.collection is not None:
+        return {HASH + name: int(value or 0) for name, value in values(found.collection.cells)}
+    return {COUNTER: int(found.siblings[-1].value)} if found.siblings else {}
 
 
-def twin_value(known: Known, name: bytes) -> int | None:
-    events = standing(known, name)
-    assigned = [event for event in events if name in event.assigned]
-    base = max(assigned, key=lambda event: (event.time, event.actor)).assigned[name] if assigned else 0
-    return base + sum(event.sums.get(name, 0) for event in events) if events else None
+def expiry_of(found: GetResult) -> int:
+    return (found.collection or found.siblings[-1]).expiry_ms or NEVER if found.found else NEVER
 
 
 class Replica:
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.epoch = 0
+    def __init__(self, number: int, rules: Rules) -> None:
+        self.actor = number << 48
+        self.rules = rules
         self.record = NOTHING
         self.known: Known = frozenset()
 
-    @property
-    def actor(self) -> int:
-        return self.number << 48 | self.epoch
+    def time(self, now_ms: int) -> int:
+        return max(now_ms << 16, context_of(self.record).time + 1)
 
-    def write(self, number: int, skew: int, changes: tuple[Change, ...]) -> None:
-        time = max(1_000 + skew, context_of(self.record).time + 1)
-        event = CellWrite(self.record, self.actor, time, now_ms=1)
-        expected = {name: twin_value(self.known, name) for name in NAMES}
-        outcomes = event.apply(changes)
-        assigned, sums, removed = {}, {}, set()
-        for change, outcome in zip(changes, outcomes, strict=True):
-            name = change.name[1:]
-            if change.action == CLEAR:
-                assert bool(outcome) == any(value is not None for value in expected.values())
-                removed |= {*NAMES}
-            elif change.action == REMOVE:
-                assert outcome == (expected[name] is not None)
-                removed.add(name)
-            elif change.action == ASSIGN:
-                assert (outcome == ADDED) == (expected[name] is None)
-                assert isinstance(change.value, bytes)
-                assigned[name] = int(change.value)
-            else:
-                assert isinstance(change.value, int) and outcome == (expected[name] or 0) + change.value
-                own = [one for one in standing(self.known, name) if one.actor == self.actor]
-                sums[name] = change.value + sum(one.sums.get(name, 0) for one in own)
-        if event.changed:
-            made = Event(number, self.actor, time, self.known, assigned, sums, frozenset(removed))
-            self.record, self.known = event.result(), self.known | {made}
+    def read(self, now_ms: int) -> GetResult:
+        return got(self.record, 1, now_ms)
 
-    def receive(self, record: Record, known: Known) -> None:
-        self.record, self.known = sync(self.record, record), self.known | known
+    def write(self, now_ms: int, *changes: Change) -> bool:
+        write = CellWrite(self.record, self.actor, self.time(now_ms), now_ms, self.rules)
+        write.apply(changes)
+        self.record = write.result()
+        return write.changed
 
-    def verify(self) -> None:
-        check(self.record)
-        assert decode_record(encode_record(self.record)) == self.record
-        expected = {name: value for name in NAMES if (value := twin_value(self.known, name)) is not None}
-        held = {name: int(value) for name, value in values(cells_of_type(self.record.cells, HASH)) if value is not None}
-        assert held == expected
+    def put(self, now_ms: int, seen: Context, kind: int) -> None:
+        """What a coordinator makes of a put of 0, or a delete, with a context."""
+        self.actor += 1
+        time = max(self.time(now_ms), seen.time + 1)
+        new = update(self.record, seen, self.actor, time, b"0", "", kind, 0, 0)
+        cells = with_marks(self.record.cells, new.cells, seen.marks, (self.actor, new.clock[self.actor]), time)
+        self.record = Record(new.clock, new.siblings, cells)
 
-
-fields = st.sampled_from([HASH + name for name in NAMES])
-one_change = st.one_of(
-    st.builds(Change, st.just(ASSIGN), fields, st.integers(0, 9).map(lambda number: b"%d" % number)),
-    st.builds(Change, st.just(ADD), fields, st.integers(1, 9)),
-    st.builds(Change, st.just(ADD), fields, st.integers(1, 9)),
-    st.builds(Change, st.just(REMOVE), fields),
-)
-changes = st.one_of(
-    st.lists(one_change, min_size=1, max_size=2, unique_by=lambda change: change.name).map(tuple),
-    st.just((Change(CLEAR, HASH),)),
-)
-places = st.integers(0, REPLICAS - 1)
-steps = st.lists(
-    st.one_of(
-        st.tuples(st.just("write"), places, st.integers(0, 50), changes),
-        st.tuples(st.just("write"), places, st.integers(0, 50), changes),
-        st.tuples(st.just("send"), places, places, st.none()),
-        st.tuples(st.just("restart"), places, places, st.none()),
-    ),
-    max_size=30,
-)
-law_settings = settings(deadline=None)
-
-
-def play(history: list[tuple[str, int, int, tuple[Change, ...] | None]]) -> tuple[list[Replica], list[Record]]:
-    """Returns the replicas, and every record that there was."""
-    replicas = [Replica(number) for number in range(1, REPLICAS + 1)]
-    records = [NOTHING]
-    for number, (what, place, other, made) in enumerate(history):
-        replica = replicas[place]
-        if made is not None:
-            replica.write(number, other, made)
-        elif what == "send":
-            replica.receive(replicas[other].record, replicas[other].known)
+    def set_lifetime(self, now_ms: int, expiry_ms: int) -> None:
+        if has_names(self.record.cells):
+            self.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms, IF_KEY_PRESENT))
         else:
-            replica.epoch += 1
-        replica.verify()
-        records.append(replica.record)
-    return replicas, records
+            self.record = change_lifetime(self.record, expiry_ms, now_ms, self.rules.ttl_ms > 0)
 
 
-@law_settings
-@given(steps)
-def test_a_hash_reads_as_its_whole_history_says(history: list[tuple[str, int, int, tuple[Change, ...] | None]]) -> None:
-    replicas, _ = play(history)
-    for source in replicas * 2:
-        for target in replicas:
-            target.receive(source.record, source.known)
-    for replica in replicas:
-        replica.verify()
-    assert len({encode_record(replica.record) for replica in replicas}) == 1
+class History:
+    """Random writes of three replicas, which hear of each other now and then, also late."""
+
+    def __init__(self, rng: random.Random, lifetimes: bool) -> None:
+        self.rng = rng
+        self.lifetimes = lifetimes
+        self.names = rng.choice([(COUNTER,), FIELDS])
+        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart=True)
+        self.replicas = [Replica(number, rules) for number in (1, 2, 3)]
+        self.now_ms = 1_000
+        self.increments = 0
+        self.copies: list[tuple[Record, Known]] = [(NOTHING, frozenset())]
+        if rng.random() < 0.3:  # It begins with a record of feature level 1.
+            old = self.replicas[0]
+            old.rules = Rules(rules.ttl_ms, level=1)
+            self.increment(old)
+            self.increment(old)
+            old.rules = rules
+
+    def note(self, replica: Replica, past: Known | None = None, **fields: object) -> None:
+        expiry_ms = expiry_of(replica.read(self.now_ms))
+        event = Event(self.now_ms, replica.known if past is None else past, expiry_ms=expiry_ms, **fields)
+        replica.known |= {event, *event.past}
+
+    def increment(self, replica: Replica) -> None:
+        name, amount = self.rng.choice(self.names), 4**self.increments
+        self.increments += 1
+        replica.write(self.now_ms, Change(ADD, name, amount))
+        self.note(replica, name=name, amount=amount)
+
+    def reset(self, replica: Replica) -> None:
+        rng, name = self.rng, self.rng.choice(self.names)
+        if name == COUNTER and rng.random() < 0.4:
+            record, known = rng.choice(self.copies[-12:])
+            seen = decode_context(encode_context(got(record, 1, self.now_ms).context))
+            replica.put(self.now_ms, seen, rng.choice([VALUE, TOMBSTONE]))
+            self.note(replica, known, resets=self.names)
+            return
+        if name == COUNTER:
+            change = rng.choice([Change(EXCHANGE, b"", b"0"), Change(EXCHANGE, b""), Change(CLEAR, b"")])
+        else:
+            change = rng.choice([Change(ASSIGN, name, b"0"), Change(REMOVE, name), Change(CLEAR, b"")])
+        if replica.write(self.now_ms, change):
+            self.note(replica, resets=(name,) if change.name else self.names)
+
+    def step(self) -> Replica:
+        rng, replica = self.rng, self.rng.choice(self.replicas)
+        self.now_ms += rng.choice([1, 1, 5, 30])
+        choice = rng.random()
+        if choice < 0.35 and self.increments < INCREMENTS_MAX:
+            self.increment(replica)
+        elif choice < 0.5:
+            self.reset(replica)
+        elif choice < 0.52:
+            replica.actor += 1  # It has restarted.
+        elif choice < 0.65 and self.lifetimes and replica.read(self.now_ms).found:
+            replica.set_lifetime(self.now_ms, rng.choice([0, self.now_ms + 3, self.now_ms + 40, self.now_ms + 200]))
+            self.note(replica, sets_lifetime=True)
+        else:
+            record, known = rng.choice(self.copies[-8:])
+            replica.record, replica.known = sync(replica.record, record), replica.known | known
+        self.copies.append((replica.record, replica.known))
+        return replica
 
 
-@law_settings
-@given(steps, st.data())
-def test_merging_is_commutative_associative_and_idempotent(
-    history: list[tuple[str, int, int, tuple[Change, ...] | None]], data: st.DataObject
-) -> None:
-    _, records = play(history)
-    a, b, c = (data.draw(st.sampled_from(records)) for _ in range(3))
-    assert sync(a, a) is a
-    assert sync(a, b) == sync(b, a)
-    assert sync(a, sync(b, c)) == sync(sync(a, b), c)
-    assert sync(sync(a, b), b) == sync(a, b)
+def times_counted(event: Event, read: dict[bytes, int]) -> int:
+    return read.get(event.name, 0) // event.amount % 4
+
+
+def is_reset(event: Event, known: Known) -> bool:
+    return any(event in later.past and event.name in later.resets for later in known)
+
+
+def assert_merges_alike(records: list[Record]) -> None:
+    results = {encode_record(sync(sync(one, two), three)) for one, two, three in permutations(records)}
+    [body] = results
+    merged = decode_record(body)
+    assert encode_record(sync(records[0], sync(records[1], records[2]))) == body
+    assert all(sync(merged, record) == merged for record in records)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_number_is_the_sum_of_the_increments_that_no_reset_has_seen(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(HISTORIES):
+        history = History(rng, lifetimes=False)
+        for _ in range(60):
+            replica = history.step()
+            read = totals(replica.read(history.now_ms))
+            for name in history.names:
+                counting = [one for one in replica.known if one.name == name and not is_reset(one, replica.known)]
+                assert read.get(name, 0) == sum(one.amount for one in counting)
+            assert_merges_alike([record for record, _ in rng.choices(history.copies, k=3)])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(HISTORIES):
+        history = History(rng, lifetimes=True)
+        for _ in range(60):
+            replica = history.step()
+            now_ms, known = history.now_ms + rng.choice([0, 0, 50]), replica.known
+            read = totals(replica.read(now_ms))
+            for event in [one for one in known if one.amount]:
+                count = times_counted(event, read)
+                assert count <= (not is_reset(event, known))
+                ends = [one.expiry_ms for one in known if event.now_ms < one.expiry_ms <= now_ms]
+                if not ends and not is_reset(event, known):
+                    assert count == 1, "no lifetime has ended since it was written"
+                could_extend = [
+                    one
+                    for one in known - event.past - {event}
+                    if event not in one.past or one.now_ms < event.expiry_ms or not is_a_line(known)
+                ]
+                if event.expiry_ms <= now_ms and not could_extend:
+                    assert count == 0, "its lifetime has ended"
+            assert_merges_alike([record for record, _ in rng.choices(history.copies, k=3)])
+            if collected(replica.record, history.now_ms) is None:
+                assert not read
+
+
+def is_a_line(known: Known) -> bool:
+    return sorted(len(one.past) for one in known) == list(range(len(known)))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("linear", [False, True])
+def test_one_replica_keeps_values_and_lifetimes_as_a_dictionary_would(seed: int, linear: bool) -> None:
+    rng = random.Random(seed)
+    for _ in range(HISTORIES):
+        replica, names = Replica(1, Rules(linear=linear, apart=rng.random() < 0.5)), rng.choice([(COUNTER,), FIELDS])
+        now_ms, held, expiry_ms, own = 1_000, {}, NEVER, False
+        for _ in range(80):
+            now_ms += rng.choice([0, 1, 10, 40])
+            if expiry_ms <= now_ms or not held:
+                held, expiry_ms, own = {}, NEVER, False
+            name, choice, wrote = rng.choice(names), rng.random(), True
+            if choice < 0.5:
+                replica.write(now_ms, Change(ADD, name, 3))
+                held[name] = held.get(name, 0) + 3
+            elif choice < 0.6:
+                replica.write(now_ms, Change(EXCHANGE, b"", b"7") if name == COUNTER else Change(ASSIGN, name, b"7"))
+                held[name], own = 7, own and name != COUNTER
+            elif choice < 0.7:
+                replica.write(now_ms, Change(CLEAR, b"") if name == COUNTER else Change(REMOVE, name))
+                wrote = held.pop(name, None) is not None
+            elif choice < 0.8 and held:
+                expiry_ms, own = rng.choice([NEVER, now_ms + 5, now_ms + 100]), True
+                replica.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms % NEVER))
+            else:
+                replica.rules.ttl_ms, wrote = rng.choice([0, 30, 90]), False
+            if wrote and not own:
+                expiry_ms = now_ms + replica.rules.ttl_ms if replica.rules.ttl_ms else NEVER
+            found = replica.read(now_ms)
+            assert (totals(found), expiry_of(found)) == (held, expiry_ms if held else NEVER)
+            check(replica.record)
+
+
+def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_small() -> None:
+    here, there = Replica(1, Rules()), Replica(2, Rules())
+    for now_ms in range(1_000, 6_000, 10):
+        here.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + 5))
+        if now_ms % 70 == 0:
+            there.record = sync(there.record, here.record)
+            there.write(now_ms, Change(EXCHANGE, b"", b"0"))
+            here.record = sync(here.record, there.record)
+        assert len(here.record.cells) + len(here.record.siblings) <= 8
+
+
+def test_marks_of_an_actor_that_never_writes_again_are_removed_in_the_end() -> None:
+    gone, here = Replica(1, Rules()), Replica(2, Rules())
+    gone.write(1_000, Change(ADD, FIELDS[0], 1))
+    here.record = gone.record
+    here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
+    assert mark_cells(here.record.cells)
+    here.write(1_002 + MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert not mark_cells(here.record.cells)

@@ -33,7 +33,7 @@ from quorate.core.store import (
     PutResult,
     RestoredRecord,
     RotationStep,
-    shown,
+    got,
 )
 from quorate.core.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 
@@ -176,7 +176,7 @@ class FakeStore:
         if record is None:
             return GetResult(NOTHING_SEEN, [])
         now_ms = self.clock.wall_ms()
-        return GetResult(context_of(record), *shown(live_siblings(record, now_ms), record.cells, now_ms))
+        return got(record, 0, now_ms)
 
     def _change_cells(self, request: PutRequest) -> PutResult | Failure:
         name, now_ms = (request.bucket, request.key), self.clock.wall_ms()

@@ -6,8 +6,8 @@ types; this module reads them:
 
 - what was *assigned* to a cell is read as the latest of it, as with last-write-wins. A member of a set is there as long
   as anything stands, so a concurrent add wins over a remove;
-- what was *added* to a cell stands beside that, as one partial sum for each actor, which only that actor replaces. The
-  cell is read as the assigned number plus all sums;
+- what was *added* to a cell stands beside that, as partial sums, each of which only its actor continues (`core.sums`).
+  The cell is read as the assigned number plus all sums;
 - a string and its counter are one value: INCR adds to the latest sibling.
 
 One key has one type for its readers. If two were written concurrently, the one that was changed last is shown. The
@@ -16,7 +16,7 @@ other stays, and comes to light when that is deleted by its members, until a wri
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -24,14 +24,15 @@ from struct import Struct
 from typing import Final
 
 from quorate.core.numbers import number_of, text_of, total
-from quorate.core.record_types import Cell, Cells, CellValue, Sibling
+from quorate.core.record_types import Cell, Cells, CellValue, Sibling, StoredValue, Sum
 
 LATEST: Final = b""
-"""The cell that every write of cells assigns, so that its event is known, and its time is found at once, when what it
-has written is gone or was a removal. It comes first in the order of the names."""
+"""Every write of cells assigns this one. It shows the time of the write, even of a removal, and the lifetime that the
+write saw (`core.generations`). It comes first in the order of the names."""
+MARK: Final = b" "
+"""The names of marks (`core.sums`) begin with this. They come next."""
 EXPIRY: Final = b"!"
-"""When all cells expire (Unix milliseconds; 0: never): one cell. It comes next. If it is negative, it follows from the
-bucket's `ttl`, and each write puts it off."""
+"""The lifetime that a command has given to the key: one cell. The values follow it."""
 COUNTER: Final = b"c"
 """What was added to a string: one cell."""
 HASH: Final = b"h"
@@ -75,7 +76,7 @@ def score_of(number: float) -> bytes:
     return _SCORE.pack(number)
 
 
-def score_in(value: CellValue) -> float:
+def score_in(value: StoredValue) -> float:
     """The score that `score_of` was given."""
     assert isinstance(value, bytes)
     score = _unpack_score(value)[0]
@@ -85,7 +86,22 @@ def score_in(value: CellValue) -> float:
 
 def lone_scores(cells: Cells) -> list[float]:
     """The scores in these cells of a sorted set, of which no two have the same name."""
-    return [_unpack_score(cell.value)[0] if isinstance(cell.value, bytes) else float(cell.value or 0) for cell in cells]
+    return [
+        _unpack_score(cell.value)[0] if isinstance(cell.value, bytes) else float(amount_in(cell.value) or 0)
+        for cell in cells
+    ]
+
+
+def amount_in(value: StoredValue) -> int | float | None:
+    """The amount of a partial sum; None: `value` was assigned."""
+    if isinstance(value, Sum):
+        return value.amount
+    return value if isinstance(value, (int, float)) else None
+
+
+def amounts_in(cells: Sequence[Cell]) -> list[int | float]:
+    """The amounts of the partial sums among `cells`."""
+    return [amount for cell in cells if (amount := amount_in(cell.value)) is not None]
 
 
 def cells_of(cells: Cells, name: bytes) -> Cells:
@@ -115,13 +131,13 @@ def value_of(cells: Sequence[Cell]) -> CellValue:
     There is at least one.
     """
     kind = cells[0].name[:1]
-    if len(cells) == 1 and not isinstance(cells[0].value, (int, float)):
-        value = cells[0].value
+    value = cells[0].value
+    if len(cells) == 1 and (value is None or isinstance(value, bytes)):
         return score_in(value) if kind == SORTED_SET else value
     if kind == HYPERLOGLOG:
         return greatest_bytes([cell.value for cell in cells if isinstance(cell.value, bytes)])
-    assigned = [cell for cell in cells if not isinstance(cell.value, (int, float))]
-    sums = [cell.value for cell in cells if isinstance(cell.value, (int, float))]
+    assigned = [cell for cell in cells if cell.value is None or isinstance(cell.value, bytes)]
+    sums = amounts_in(cells)
     base = max(assigned, key=_time_and_dot).value if assigned else None
     if kind == SORTED_SET:
         return sum(sums, 0.0 if base is None else score_in(base))
@@ -172,19 +188,19 @@ def latest_time(cells: Cells) -> int:
     return time
 
 
-def expiry_ms_of(cells: Cells) -> int:
-    """When they all expire (Unix milliseconds); 0: never. Of concurrent changes, the longest lifetime counts, as it
-    does for siblings."""
-    chosen_ms = bucket_ms = 0
-    for cell in cells:
-        if cell.name > EXPIRY:
-            break
-        if cell.name == EXPIRY and isinstance(cell.value, int):
-            if not cell.value:
-                return 0
-            chosen_ms = max(chosen_ms, cell.value)
-            bucket_ms = max(bucket_ms, -cell.value)
-    return chosen_ms or bucket_ms
+def lifetime_cells(cells: Cells) -> Cells:
+    """The cells `LATEST` and `EXPIRY`."""
+    at = 0
+    while at < len(cells) and not cells[at].name:
+        at += 1
+    if at == len(cells) or cells[at].name > EXPIRY:
+        return cells[:at]
+    return cells[:at] + cells_of(cells, EXPIRY)
+
+
+def value_cells(cells: Cells) -> Cells:
+    """The cells of values, of any type."""
+    return cells[_values_begin(cells) :]
 
 
 def has_names(cells: Cells) -> bool:
@@ -193,19 +209,11 @@ def has_names(cells: Cells) -> bool:
 
 
 def _values_begin(cells: Cells) -> int:
-    """Where the first cell of a value is, if there is one: a few come before it."""
-    at = 0
-    while at < len(cells) and cells[at].name <= EXPIRY:
-        at += 1
-    return at
-
-
-def live_cells(cells: Cells, now_ms: int) -> Cells:
-    """`cells`, or none if they have expired, or if there is no value among them."""
-    if not has_names(cells):
-        return ()
-    expiry_ms = expiry_ms_of(cells)
-    return () if expiry_ms and expiry_ms <= now_ms else cells
+    """Where the first cell of a value is, if there is one. Usually only a few come before it."""
+    for at in range(min(len(cells), 3)):
+        if cells[at].name > EXPIRY:
+            return at
+    return bisect_right(cells, EXPIRY, key=_name)
 
 
 def shown_type(siblings: Sequence[Sibling], cells: Cells) -> bytes:
@@ -236,14 +244,14 @@ def with_counter(siblings: list[Sibling], cells: Cells) -> list[Sibling]:
     sums = cells_of(cells, COUNTER)
     if not sums:
         return siblings
-    numbers = [cell.value for cell in sums if isinstance(cell.value, (int, float))]
+    numbers = amounts_in(sums)
     base = siblings[-1] if siblings else None
     if base is not None and number_of(base.value) is None:
         return siblings
     latest = max([cell.time for cell in sums] + ([base.time] if base is not None else []))
     last = max(sums, key=_time_and_dot)
     value = text_with(None if base is None else base.value, numbers)
-    return [Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE, 0, expiry_ms_of(cells))]
+    return [Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
 
 
 def values(cells: Cells) -> list[tuple[bytes, CellValue]]:
@@ -256,9 +264,10 @@ def values(cells: Cells) -> list[tuple[bytes, CellValue]]:
         end = at + 1
         while end < count and cells[end].name == name:
             end += 1
-        if end > at + 1 or value.__class__ is not bytes or name.startswith(SORTED_SET):
-            value = value_of(cells[at:end])
-        found.append((name[1:], value))
+        if end > at + 1 or not isinstance(value, bytes) or name.startswith(SORTED_SET):
+            found.append((name[1:], value_of(cells[at:end])))
+        else:
+            found.append((name[1:], value))
         at = end
     return found
 

@@ -23,7 +23,8 @@ bucket); writing the surviving value again (that event could outlive a concurren
 from __future__ import annotations
 
 from quorate.core.buckets import Conflicts
-from quorate.core.causality.dotted_version_vectors import live_siblings, resolve_last_write_wins, winner
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, winner
+from quorate.core.generations import generation_of
 from quorate.core.record import Record
 
 
@@ -36,7 +37,10 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
         return record
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
-    live = live_siblings(record, now_ms)
+    found = generation_of(record, now_ms)
+    live = found.siblings
     if not live or winner(record.siblings) in live:
         return record
-    return Record(record.clock, [sibling for sibling in record.siblings if sibling in live], record.cells)
+    # An expired string may be what ends an earlier generation of the cells.
+    kept = [sibling for sibling in record.siblings if sibling in live or sibling.time < found.since]
+    return Record(record.clock, kept, record.cells)

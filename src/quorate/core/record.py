@@ -22,6 +22,7 @@ import msgspec
 from quorate.core.errors import PeerError
 from quorate.core.old_formats.aliases import alias_of, aliased, restore_actors
 from quorate.core.record_types import (
+    BY_BUCKET,
     EMPTY_CONTEXT,
     KIND_MAX,
     LIFETIME_CHANGED,
@@ -38,6 +39,7 @@ from quorate.core.record_types import (
 )
 
 __all__ = [
+    "BY_BUCKET",
     "EMPTY_CONTEXT",
     "KIND_MAX",
     "LIFETIME_CHANGED",

@@ -11,7 +11,13 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CONTENT_TYPE_BYTES_MAX, ENDED_MAX, REGISTER_OPERATIONS_MAX
+from quorate.core.limits import (
+    CELL_NAME_BYTES_MAX,
+    CELLS_MAX,
+    CONTENT_TYPE_BYTES_MAX,
+    ENDED_MAX,
+    REGISTER_OPERATIONS_MAX,
+)
 from quorate.core.ranges import COUNT_MAX, Amount, Body, Count, Hash
 
 Actor = Annotated[int, Meta(ge=1)]
@@ -31,6 +37,8 @@ Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX)]
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
+BY_BUCKET: Final = 2
+"""In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it."""
 LIFETIME_CHANGED: Final = 1 << 8
 """What each change of a value's lifetime adds to its `kind`: of two copies, the one with the later change counts."""
 KIND_MAX: Final = 1 << 62
@@ -48,7 +56,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or a value: `VALUE`, and `LIFETIME_CHANGED` for each time that its lifetime was changed."""
+    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, and `LIFETIME_CHANGED` for each change by a command."""
     expiry_ms: Count = 0
     """Unix milliseconds after which the value counts as deleted; 0: never."""
     operation: Hash = 0
@@ -73,6 +81,45 @@ CellName = Annotated[bytes, Meta(max_length=1 + CELL_NAME_BYTES_MAX)]
 """The type that a cell belongs to, as one byte, and its name there (`core.cells`)."""
 
 CellValue = Body | Amount | None
+"""What a change can put into a cell, and all that cells hold at feature level 1."""
+
+
+class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
+    """What one actor has added to a cell since it last saw a reset (`core.sums`)."""
+
+    run: Count
+    """The counter of the event that began it. A plain number in a cell is a sum with run 0."""
+    amount: Amount
+
+
+class Mark(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
+    """How much of a `Sum` a write has seen."""
+
+    name: CellName
+    actor: Actor
+    run: Count
+    counter: Counter
+    time: Count
+    """These two are of the last increment that it has seen."""
+    amount: Amount
+    reset: bool = True
+    """False: a checkpoint, which counts only when that increment has expired."""
+
+
+class Lifetime(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
+    """When a generation of a key begins and ends (`core.generations`)."""
+
+    since: Count
+    """HLC time."""
+    expiry_ms: Count
+    """Unix milliseconds; 0: never."""
+    own: bool = False
+    """A command has set it, not the bucket."""
+    keeps_expired: bool = False
+    """The record may hold cells from before `since`."""
+
+
+StoredValue = CellValue | Sum | Mark | Lifetime
 
 
 class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -83,8 +130,8 @@ class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):
     counter: Counter
     time: Count
     """As a sibling's."""
-    value: CellValue = None
-    """Bytes, or None: what was assigned. A number: what the actor has added here, all in all."""
+    value: StoredValue = None
+    """Bytes, or None: what was assigned. A number or a `Sum`: what the actor has added here."""
 
     @property
     def dot(self) -> Dot:
@@ -129,6 +176,9 @@ class Register(Record, frozen=True):
     """Repeated writes whose condition was not met. An earlier attempt that arrives late must not be done."""
 
 
+CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX
+
+
 class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What a client has seen of one key: the clock of what it read or wrote, and the latest HLC time there."""
 
@@ -138,6 +188,8 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Which key it belongs to (`keyspace.key_hash`); 0: not known."""
     ended: Operations = ()
     """Operations that had ended there (`Sibling.ended`)."""
+    marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
+    """How much of each partial sum it has seen: a put with this context resets that much (`core.sums`)."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

@@ -4,6 +4,9 @@ A register's history is a line, so every write replaces all that is there, and i
 made like all others (`node.storage.new_versions`): an event that was never decided is another actor's than any later
 one, so a client's context fits one state only.
 
+Expiry is an event as well: the first request that finds the value expired deletes it. So a context from before fits no
+more, and a node whose clock is behind cannot bring the value back.
+
 A repeated write is recognised as long as the register remembers its operation, whatever was written since. So it is
 done once, and answered as done although its condition is not met any more. After more writes than that, one that was
 made for a context is answered as unknown, and any other is judged anew.
@@ -19,15 +22,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import (
-    change_lifetime,
     context_of,
     has_ended,
+    kind_of,
     update,
 )
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
-from quorate.core.cells import EXPIRY
+from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import (
     ALWAYS,
     IF_ABSENT,
@@ -38,11 +42,12 @@ from quorate.core.changes import (
     Change,
 )
 from quorate.core.errors import CallerError, WrongType
+from quorate.core.generations import has_expired
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.core.ports import Clock
-from quorate.core.record import TOMBSTONE, VALUE, Actor, Context, Dot, Record
+from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.core.registers import operations_of, refused_by, shortened
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult, got
 
@@ -62,19 +67,21 @@ class RegisterValue:
         "_name",
         "_next_event",
         "_refused_before",
-        "_ttl_ms",
+        "_rules",
         "dot",
         "operations",
         "record",
         "refused",
     )
 
-    def __init__(self, next_event: NextEvent, clock: Clock, key: bytes, base: Record | None, ttl_ms: int) -> None:
-        """`base`: the value that was decided last. `ttl_ms`: the lifetime that the bucket gives."""
+    def __init__(
+        self, next_event: NextEvent, clock: Clock, key: bytes, base: Record | None, ttl_ms: int, level: int = 1
+    ) -> None:
+        """`base`: the value that was decided last. `ttl_ms`: the bucket's. `level`: the feature level."""
         self._next_event = next_event
         self._clock = clock
         self._name = key_hash(key)
-        self._ttl_ms = ttl_ms
+        self._rules = Rules(ttl_ms, level, linear=True)
         self.record = base
         self.operations = operations_of(base)
         self.refused = self._refused_before = refused_by(base)
@@ -88,6 +95,8 @@ class RegisterValue:
 
     def apply(self, request: Request) -> Result:
         """Do what `request` asks for, or say why not."""
+        if self.record is not None and has_expired(self.record, self._clock.wall_ms()) and _is_a_clients(request):
+            self._write(b"", "", TOMBSTONE, 0)
         try:
             if isinstance(request, GetRequest):
                 return self._read()
@@ -135,9 +144,8 @@ class RegisterValue:
             if self.record is not None or request.condition or request.repeated:
                 self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
             return self._done()
-        ttl_ms = request.ttl_ms if request.ttl_ms >= 0 else self._ttl_ms
-        expiry_ms = self._clock.wall_ms() + ttl_ms if ttl_ms else 0
-        self._write(request.value, request.content_type, VALUE, expiry_ms, request.operation, request.repeated)
+        kind, expiry_ms = request.lifetime(self._rules.ttl_ms, self._clock.wall_ms(), self._rules.level)
+        self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done()
 
     def _write(
@@ -171,7 +179,7 @@ class RegisterValue:
 
     def _cell_write(self) -> CellWrite:
         actor, time = self._next_event(self.record)
-        return CellWrite(self.record, actor, time, self._clock.wall_ms(), self._ttl_ms)
+        return CellWrite(self.record, actor, time, self._clock.wall_ms(), self._rules)
 
     def _change_lifetime(self, change: Change) -> PutResult:
         """An event like any other, though the value stays."""
@@ -179,14 +187,14 @@ class RegisterValue:
         assert isinstance(expiry_ms, int)
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
-        if record.cells:
+        if has_names(record.cells):
             write = self._cell_write()
             write.apply((Change(change.action, EXPIRY, expiry_ms),))
-            record = change_lifetime(write.result(), expiry_ms, self._clock.wall_ms())
-            self.record, self.dot = shortened(record), write.dot
+            self.record, self.dot = shortened(write.result()), write.dot
         else:
             value = before.siblings[-1]
-            self._write(value.value, value.content_type, VALUE, expiry_ms, value.operation)
+            kind = kind_of(expiry_ms, bool(expiry_ms or self._rules.ttl_ms))
+            self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
         return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
 
     def _refused(self) -> PutResult:
@@ -196,6 +204,11 @@ class RegisterValue:
         record = self.record
         siblings = 0 if record is None else len(record.siblings)
         return PutResult(context_of(record, self._name), siblings, outcomes)  # type: ignore[arg-type]
+
+
+def _is_a_clients(request: Request) -> bool:
+    """Any replica may end an interrupted write (`node.registers.settling`). Its clock must not decide an expiry."""
+    return isinstance(request, GetRequest) or not request.repeated or bool(request.operation)
 
 
 def _outdated(context: Context) -> Context:

@@ -1,7 +1,7 @@
 """What a node offers to the layers above it: `KeyStore` for data, and `ClusterAdmin` for operators.
 
-`data/` and `api/` know nothing else of a node. Requests are values; results come through a callback, exactly once, on the
-loop's thread, possibly before the call returns. No future and no task per request: that is the hot path.
+`data/` and `api/` know nothing else of a node. Requests are values; results come through a callback, exactly once, on
+the loop's thread, possibly before the call returns. No future and no task per request: that is the hot path.
 """
 
 from __future__ import annotations
@@ -11,24 +11,20 @@ from typing import Annotated, Any, Final, Literal, Protocol
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from quorate.core.buckets import TTL_S_MAX, BucketProperties
-from quorate.core.causality.dotted_version_vectors import context_of, live_siblings
-from quorate.core.cells import (
-    COUNTER,
-    cells_of_type,
-    expiry_ms_of,
-    latest_time,
-    live_cells,
-    shown_type,
-    with_counter,
-)
+from quorate.core.causality.dotted_version_vectors import context_of, kind_of, live_siblings, own_expiry_ms
+from quorate.core.cells import COUNTER, EXPIRY, LATEST, cells_of, cells_of_type, latest_time, shown_type, with_counter
 from quorate.core.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.core.errors import CallerError
+from quorate.core.generations import generation_of
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Reason, Small, Text, WaitMs
-from quorate.core.record import Cells, Context, Record, Sibling
+from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
+from quorate.core.record_types import Lifetime
 from quorate.core.ring.ring import Ring
+from quorate.core.sums import counter_marks, counting_marks, marks_for, without_marked
 from quorate.core.users import PasswordHash, UserChange
 
 
@@ -64,7 +60,22 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     changes: Changes = ()
     """If there are any, the put changes these cells (`core.changes`), and has no value and no operation."""
     condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a bucket without conflicts."""
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
+    expiry_ms: Count = 0
+    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`, which nodes of Quorate 0.1 go by."""
+
+    def lifetime(self, bucket_ttl_ms: int, now_ms: int, level: int) -> tuple[int, int]:
+        """The `kind` and the `expiry_ms` of the value that it puts."""
+        if self.expiry_ms:
+            return VALUE, self.expiry_ms
+        ttl_ms = self.ttl_ms
+        if ttl_ms > 0:
+            return VALUE, now_ms + ttl_ms
+        if not bucket_ttl_ms:
+            return VALUE, 0
+        if not ttl_ms:
+            return LIFETIME_CHANGED, 0
+        return (BY_BUCKET if level > 1 else VALUE), now_ms + bucket_ttl_ms
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -90,15 +101,8 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Unix milliseconds; 0: never."""
     time: Count = 0
     """HLC time of the last change."""
-
-
-def shown(siblings: list[Sibling], cells: Cells, now_ms: int) -> tuple[list[Sibling], Collection | None]:
-    """What readers see of a key with cells, besides its live `siblings`."""
-    cells = live_cells(cells, now_ms)
-    kind = shown_type(siblings, cells)
-    if kind in (b"", COUNTER):
-        return with_counter(siblings, cells), None
-    return [], Collection(cells_of_type(cells, kind), expiry_ms_of(cells), latest_time(cells))
+    kind: Count = VALUE
+    """As a sibling's: it tells where the lifetime comes from."""
 
 
 class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
@@ -114,13 +118,50 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
     def found(self) -> bool:
         return bool(self.siblings) or self.collection is not None
 
+    @property
+    def own_expiry_ms(self) -> int:
+        """The expiry that a command has given to the key (0: never); -1: it has the bucket's, or none."""
+        if not self.found:
+            return -1
+        value = self.collection or self.siblings[-1]
+        return own_expiry_ms(value.kind, value.expiry_ms)
+
 
 def got(record: Record | None, name: int, now_ms: int) -> GetResult:
     """What readers see of `record`. `name`: the key's hash."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
-    siblings, collection = shown(live_siblings(record, now_ms), record.cells, now_ms)
-    return GetResult(context_of(record, name), siblings, collection)
+    if not record.cells:
+        return GetResult(context_of(record, name), live_siblings(record, now_ms))
+    found = generation_of(record, now_ms)
+    cells = without_marked(found.cells, counting_marks(record.cells, found.since))
+    shown, kind = shown_type(found.siblings, cells), kind_of(found.expiry_ms, found.own)
+    if shown not in (b"", COUNTER):
+        collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
+        return GetResult(context_of(record, name), [], collection)
+    siblings = with_counter(found.siblings, cells)
+    if found.since or siblings is not found.siblings or found.expiry_ms:
+        siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
+    return GetResult(counter_context(record, name), siblings)
+
+
+def counter_context(record: Record, name: int) -> Context:
+    """The context of `record`, with what it holds of a string's partial sums. Clients get no context of collections."""
+    context = context_of(record, name)
+    marks = counter_marks(record.cells) + tuple(marks_for(cells_of(record.cells, COUNTER)))
+    return Context(context.clock, context.time, name, context.ended, marks) if marks else context
+
+
+def record_of(found: GetResult) -> Record | None:
+    """A record in which readers see what was `found`, with the same lifetime."""
+    clock, collection = found.context.clock, found.collection
+    if collection is None:
+        return Record(clock, found.siblings[-1:]) if found.siblings else None
+    own = found.own_expiry_ms >= 0
+    lifetime = Lifetime(0, collection.expiry_ms, own)
+    names = (LATEST, EXPIRY) if own else (LATEST,)
+    heads = tuple([Cell(name, *collection.cells[0].dot, collection.time, lifetime) for name in names])
+    return Record(clock, [], heads + collection.cells)
 
 
 class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):

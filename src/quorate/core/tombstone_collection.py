@@ -73,8 +73,9 @@ from typing import Final
 
 from quorate.core.causality.dotted_version_vectors import context_of, representatives
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.cells import expiry_ms_of, has_names, latest_time
-from quorate.core.record import TOMBSTONE, Cells, Record, Sibling
+from quorate.core.cells import has_names, latest_time
+from quorate.core.generations import lives
+from quorate.core.record import TOMBSTONE, Record, Sibling
 from quorate.core.tombstone_collection_stamps import time_of
 
 NEVER: Final = 1 << 63
@@ -101,18 +102,12 @@ def collectable(record: Record, horizon_ms: int) -> bool:
     A record without siblings, which only a bucket that changed from siblings to last-write-wins in the midst of a
     collection can get, is nothing but dead.
     """
+    if record.cells:
+        return collected(record, horizon_ms) is not record
     for since_ms in _dead_since_each(record.siblings):
         if since_ms < horizon_ms:
             return True
-    return not record.siblings and _cells_dead_since_ms(record.cells) < horizon_ms
-
-
-def _cells_dead_since_ms(cells: Cells) -> int:
-    """As `dead_since_ms` for all of a record's cells, which expire together; 0: there are none."""
-    if not cells:
-        return 0
-    expiry_ms = expiry_ms_of(cells)
-    return max(latest_time(cells) >> LOGICAL_BITS, expiry_ms) if expiry_ms or not has_names(cells) else NEVER
+    return not record.siblings and horizon_ms > 0
 
 
 def _dead_since_each(siblings: list[Sibling]) -> list[int]:
@@ -135,13 +130,20 @@ def may_be_collected(record: Record, stamp: int) -> bool:
 def collected(record: Record, horizon_ms: int) -> Record | None:
     """`record` without the siblings that have been dead since before `horizon_ms`; None if nothing would be left.
 
-    Cells go all at once, with the last of the record: another replica may know of a longer lifetime.
+    Cells go all at once, with the last of the record: another replica may know of a longer lifetime. So do the strings
+    that share their lifetime (`core.generations`).
 
     The same object if there is nothing to collect. To replace a stored record by another that this returns is always
     safe; to remove one because this returns None takes proof.
     """
     since_ms = _dead_since_each(record.siblings)
     left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
-    if not left and _cells_dead_since_ms(record.cells) < horizon_ms:
+    is_old = latest_time(record.cells) >> LOGICAL_BITS < horizon_ms
+    if has_names(record.cells):
+        if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
+            return None
+        if any(sibling.kind != TOMBSTONE for sibling in record.siblings):
+            return record
+    elif not left and is_old:
         return None
     return record if len(left) == len(record.siblings) else Record(record.clock, left, record.cells)

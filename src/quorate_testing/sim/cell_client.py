@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.core import store
-from quorate.core.causality.dotted_version_vectors import live_siblings
 from quorate.core.cells import COUNTER, HASH, SET, cells_of_type, values
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.core.keyspace import split_storage_key
-from quorate.core.record import EMPTY_CONTEXT, Record
+from quorate.core.record import Record
 from quorate.core.store import Failure, GetRequest, GetResult, KeysRequest, PutRequest, PutResult
 from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.random_streams import SeededRng
@@ -217,7 +216,7 @@ def check_cells(cells: CellHistory, finals: dict[bytes, Record], strict: bool, h
     """Check "cells" of a whole run. `finals`: storage key → what is stored in the end."""
     violations = []
     for key, record in finals.items():
-        result = GetResult(EMPTY_CONTEXT, *store.shown(live_siblings(record, 0), record.cells, 0))
+        result = store.got(record, 0, 0)
         read = CellReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
         # Who removes a member on replicas that have lost it does not know of it: another one brings it back.
         knowing = strict and not history.lost_since(key, 0)

@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.core.record import LIFETIME_CHANGED, Dot, Sibling, VersionVector
+from quorate.core.record import TOMBSTONE, Dot, Sibling, VersionVector
 
 Outcome = Literal["ok", "failed", "unknown"]
 
@@ -179,7 +179,7 @@ def same_event(one: Sibling, other: Sibling) -> bool:
 
 
 def _event(sibling: Sibling) -> tuple[Dot, int, bytes, str, int, int]:
-    kind = sibling.kind % LIFETIME_CHANGED
+    kind = sibling.kind == TOMBSTONE
     return sibling.dot, sibling.time, sibling.value, sibling.content_type, kind, sibling.operation
 
 

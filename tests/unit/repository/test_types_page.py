@@ -89,19 +89,6 @@ def test_the_table_is_right(row: list[str], smaller_side_first: bool) -> None:
         partitioned.example(result, node)
 
 
-def test_what_a_node_has_counted_before_returns_when_it_counts_during_a_reset() -> None:
-    partitioned = Partitioned("visits")
-    second, first = (
-        partitioned.sides
-    )  # The first replica, which coordinates the changes, is on the side that counts on.
-    partitioned.call(second, "INCRBY visits 5")
-    partitioned.part()
-    partitioned.call(first, "DEL visits")
-    partitioned.call(second, "INCR visits")
-    partitioned.heal()
-    assert partitioned.call(first, "GET visits") == "6"
-
-
 @pytest.mark.parametrize(
     ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
 )

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
+from quorate.core.cells import MARK
 from quorate.core.record_types import Actor, Cell, Cells, Record, VersionVector
 
 _BLOCK_CELLS: Final = 256
@@ -94,10 +95,12 @@ def place_of(cell: Cell) -> tuple[bytes, Actor, int]:
 
 
 def unseen_cells(cells: Cells, seen: VersionVector) -> Cells:
-    """Those whose events a writer who has seen `seen` does not know, and so does not replace."""
+    """The cells that a writer who has seen `seen` does not know, and so does not replace. Without marks."""
     if not cells:
         return cells
-    return tuple([cell for cell in cells if end_of_block(seen.get(cell.actor, 0)) < cell.counter])
+    return tuple(
+        [cell for cell in cells if end_of_block(seen.get(cell.actor, 0)) < cell.counter and cell.name[:1] != MARK]
+    )
 
 
 def before_each(cells: Sequence[Cell], clock: VersionVector) -> VersionVector:

@@ -46,7 +46,8 @@ def encode_context(context: Context) -> str:
         return ""
     if len(context.clock) > CONTEXT_ENTRIES_MAX or not in_order(context.clock):
         context = _canonical(context)
-    payload = _VERSION + _encode(context)
+    fields = _encode((context.clock, context.time, context.key_hash, context.ended))
+    payload = _VERSION + (_with_marks(context, fields) if context.marks else fields)
     encoded = b2a_base64(payload + xxh32_digest(payload), newline=False)
     return encoded.rstrip(b"=").translate(_TO_URL).decode("ascii")
 
@@ -77,6 +78,17 @@ def decode_context(token: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
+def _with_marks(context: Context, without: bytes) -> bytes:
+    """The encoded context, with as many of its latest marks as fit into a token."""
+    marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
+    while marks:
+        encoded = _encode(Context(context.clock, context.time, context.key_hash, context.ended, tuple(marks)))
+        if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
+            return encoded
+        del marks[len(marks) * 3 // 4 :]
+    return without
+
+
 def _check(context: Context) -> None:
     if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
         raise CallerError(
@@ -89,4 +101,4 @@ def _canonical(context: Context) -> Context:
     if len(actors) > CONTEXT_ENTRIES_MAX:
         actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])
     clock = {actor: context.clock[actor] for actor in actors}
-    return Context(clock, context.time, context.key_hash, context.ended)
+    return Context(clock, context.time, context.key_hash, context.ended, context.marks)

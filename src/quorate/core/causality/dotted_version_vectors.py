@@ -13,8 +13,8 @@ for Eventually Consistent Stores", DAIS 2014):
 - a record's latest sibling is at least as late as every event that its clock covers: whatever overwrote an event, or
   beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
   `resolve_last_write_wins` after `sync` keeps the three laws;
-- a lifetime belongs to a sibling, and the later change of it wins. So a change goes wherever the value goes, and ends
-  with it: it never brings back a value that was overwritten meanwhile.
+- a string's lifetime belongs to its sibling, and the later change of it wins. So a change goes wherever the value
+  goes, and never brings back a value that was overwritten meanwhile. `core.generations` extends this to cells.
 
 Rejected: a version vector a sibling, with which a coordinator cannot tell two writes of one stale context apart
 without an entry for each client; a causal graph, which is exact and unbounded (the tests use one as the judge).
@@ -29,10 +29,12 @@ from quorate.core.cells import latest_time
 from quorate.core.limits import ENDED_MAX
 from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
+    BY_BUCKET,
     EMPTY_CONTEXT,
     KIND_MAX,
     LIFETIME_CHANGED,
     TOMBSTONE,
+    VALUE,
     Actor,
     Context,
     Dot,
@@ -189,7 +191,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     return tuple(dict.fromkeys(ended))[-ENDED_MAX:]
 
 
-def change_lifetime(record: Record, expiry_ms: int, now_ms: int) -> Record:
+def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool = False) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
     Never before `now_ms`: an older copy, without this change, may have been written until now
@@ -197,21 +199,39 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int) -> Record:
     """
     expiry_ms = max(expiry_ms, now_ms) if expiry_ms else 0
     siblings = [
-        with_lifetime(sibling, expiry_ms) if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms) else sibling
+        with_lifetime(sibling, expiry_ms)
+        if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
+        else sibling
         for sibling in record.siblings
     ]
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int) -> Sibling:
-    """The same event with another expiry, which wins over the one that it had."""
+def own_expiry_ms(kind: int, expiry_ms: int) -> int:
+    """The expiry that a command has given to a value (0: never); -1: it has the bucket's, or none."""
+    return expiry_ms if kind >= LIFETIME_CHANGED or (expiry_ms and kind == VALUE) else -1
+
+
+def kind_of(expiry_ms: int, own: bool) -> int:
+    """The `kind` of a new value, from which `own_expiry_ms` can tell where its lifetime comes from."""
+    if own:
+        return VALUE if expiry_ms else LIFETIME_CHANGED
+    return BY_BUCKET if expiry_ms else VALUE
+
+
+def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True) -> Sibling:
+    """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
+    if own:
+        kind = min(sibling.kind - sibling.kind % LIFETIME_CHANGED + LIFETIME_CHANGED, KIND_MAX)
+    else:
+        kind = min(sibling.kind + BY_BUCKET, LIFETIME_CHANGED - BY_BUCKET)
     return Sibling(
         sibling.actor,
         sibling.counter,
         sibling.time,
         sibling.value,
         sibling.content_type,
-        min(sibling.kind + LIFETIME_CHANGED, KIND_MAX),
+        kind,
         expiry_ms,
         sibling.operation,
         sibling.ended,
@@ -233,7 +253,8 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
 def join_contexts(left: Context, right: Context) -> Context:
     """What someone has seen who has seen both, of one key."""
     ended = latest_of(left.ended + right.ended) if right.ended else left.ended
-    return Context(join(left.clock, right.clock), max(left.time, right.time), left.key_hash or right.key_hash, ended)
+    time, marks = max(left.time, right.time), left.marks + right.marks
+    return Context(join(left.clock, right.clock), time, left.key_hash or right.key_hash, ended, marks)
 
 
 def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
@@ -288,7 +309,7 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
                 attempts[sibling.actor] = sibling.counter
         elif clock.get(sibling.actor, 0) < sibling.counter:
             unseen.append(sibling.actor)
-    return Context({**clock, **attempts}, seen.time, seen.key_hash, seen.ended) if attempts else seen
+    return Context({**clock, **attempts}, seen.time, seen.key_hash, seen.ended, seen.marks) if attempts else seen
 
 
 def live_siblings(record: Record, now_ms: int) -> list[Sibling]:

@@ -27,7 +27,7 @@ One second round is enough. What W nodes did not hold in the first was not ackno
 up later is concurrent with it, and stands beside it or wins by time as such. For the same reason nothing is done about
 a `Contested` that comes after the client's answer: what it tells of may be younger than that.
 
-A write of cells (`core.causality.cell_writes`) asks as well. A node that knows anything which the coordinator does not
+A write of cells that has not read first asks as well. A node that knows anything which the coordinator does not
 answers with the record that it held before. The second round is another one then: `node.serving.cell_operation`.
 
 If the time is over between the rounds, or the second finds too few nodes, the outcome is unknown: W nodes hold the
@@ -45,9 +45,11 @@ from __future__ import annotations
 from quorate.core.causality.cells import before_each
 from quorate.core.causality.dotted_version_vectors import context_of, has_ended, latest_of
 from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import latest_time
+from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.core.record import Context, Record, Sibling, VersionVector
+from quorate.core.record_types import CONTEXT_MARKS_MAX
+from quorate.core.sums import marks_for, marks_in
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVector) -> Context | None:
@@ -59,13 +61,14 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVe
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and covers(known, *own.dot):
         return None
-    if not (others or record.cells) or (len(others) == len(record.siblings) and not last_write_wins):
+    if not (others or has_names(record.cells)) or (len(others) == len(record.siblings) and not last_write_wins):
         return None
     ended = [operation for sibling in others for operation in sibling.ended if operation != own.operation]
     if has_ended(record, own.operation):
         ended.append(own.operation)
     time = max([latest_time(record.cells), *[sibling.time for sibling in others]])
-    return Context(record.clock, time, 0, latest_of(tuple(ended)))
+    marks = [mark for mark in marks_in(record.cells) if mark.reset] + marks_for(record.cells)
+    return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(marks[:CONTEXT_MARKS_MAX]))
 
 
 Told = tuple[Context, bytes]

@@ -24,6 +24,7 @@ class Peers:
     __slots__ = (
         "_fence",
         "_ports",
+        "_unusable_ms",
         "_view",
         "detector",
         "disconnected",
@@ -37,6 +38,7 @@ class Peers:
         self._ports = ports
         self.own_number = ports.number
         self._fence = fence
+        self._unusable_ms = -1.0
         self._view = view
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
@@ -62,6 +64,12 @@ class Peers:
         if member == self.own_number:
             return not self._fence.reason
         return member not in self.disconnected and member not in self.detector.suspects
+
+    def were_unusable(self, members: tuple[int, ...], within_ms: int) -> bool:
+        """Is any of `members` unusable, or did an earlier call find a member unusable in the last `within_ms`?"""
+        if (self.disconnected or self.detector.suspects) and not all(map(self.usable, members)):
+            self._unusable_ms = self._ports.clock.monotonic_ms()
+        return self._unusable_ms >= 0 and self._ports.clock.monotonic_ms() - self._unusable_ms < within_ms
 
     def first_usable(self, members: tuple[int, ...]) -> int:
         """The first of `members` that can be used; 0: none can."""

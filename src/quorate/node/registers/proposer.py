@@ -172,7 +172,8 @@ class RegisterOperation:
     def _value_of(self, base: Record | None) -> tuple[RegisterValue, OwnEvents]:
         coordinator = self._coordinator
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
-        return RegisterValue(events.next, coordinator.ports.clock, self._key, base, self._bucket.ttl_ms), events
+        ttl_ms, level = self._bucket.ttl_ms, coordinator.view.metadata.level
+        return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level), events
 
     def _proposer(self) -> int:
         return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)

@@ -8,13 +8,14 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core.causality.actor import epoch_of, member_of
-from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, cells_of_type, expiry_ms_of
+from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, cells_of_type
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.generations import generation_of
 from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.core.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
-from quorate.core.record import TOMBSTONE, Actor, Cells, decode_record
+from quorate.core.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.core.ring.regions import tokens_by_member
 from quorate.core.ring.risks import Risk, risks
 from quorate.core.store import Admin
@@ -319,7 +320,7 @@ class Inspection:
                 }
                 for sibling in record.siblings
             ],
-            "cells": _describe_cells(record.cells),
+            "cells": _describe_cells(record),
         }
 
     def _actor_name(self, actor: Actor) -> str:
@@ -327,17 +328,17 @@ class Inspection:
         return f"{self._view.names.get(number, f'#{number}')}@{epoch_of(actor):x}"
 
 
-def _describe_cells(cells: Cells) -> list[dict[str, Any]]:
+def _describe_cells(record: Record) -> list[dict[str, Any]]:
     """How many there are of each type. A counter has one for each node that has added to it."""
     return [
         {
             "type": name,
             "count": len(found),
             "unix_ms": max([cell.time for cell in found]) >> 16,
-            "expiry_ms": expiry_ms_of(cells),
+            "expiry_ms": generation_of(record, 0).expiry_ms,
         }
         for kind, name in CELL_TYPES.items()
-        if (found := cells_of_type(cells, kind))
+        if (found := cells_of_type(record.cells, kind))
     ]
 
 

@@ -1,20 +1,14 @@
-"""Writes of cells (hashes, sets, counters) at their coordinator: one event for all that wait, and a second if needed.
+"""Writes of cells (hashes, sets, counters) at their coordinator.
 
-At most one write of a key is under way here. Those that come meanwhile wait, and are then done together, one after the
-other, as one event: a busy counter or a large set costs one record for many commands, not one for each.
+At most one write of a key is under way here. Requests that arrive meanwhile wait, and then become one event: a busy
+counter costs one record for many commands.
 
-The coordinator answers by what it holds. That is what W replicas hold unless one of them says otherwise, and sends the
-record that it held before (`core.quorum.second_round`). Then the coordinator does the same again on what all of them
-held, and answers by that; the second event takes the place of the first. So an increment counts from all that was
-acknowledged before it, and a removal removes what this node had not heard of. A write that changes nothing, such as the
-removal of a member that is not there, reads what other replicas hold before it says so. If they differ, W nodes have to
-store the same first: the member may be gone on one node only, by a write that nobody has acknowledged.
+A reply depends on the old value, and the coordinator may have missed an acknowledged write without knowing it. So it
+reads the other replicas first. Increments, assignments and DEL skip that round trip: replicas that know more say so
+when they store the write, and a second round completes it (`core.causality.missed_writes`).
 
-Two coordinators may do this to each other. Then the earlier write, by time, keeps the answer of its first round, cell
-by cell. So of all that remove a member at the same time, at least one is told that it did, and can do what the member
-stood for.
-
-Rejected: reading before each write, which costs a round trip when nothing is in doubt.
+A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
+one node only, by a write that was never acknowledged.
 """
 
 from __future__ import annotations
@@ -22,15 +16,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.cell_writes import CellWrite, removed_before
-from quorate.core.causality.dotted_version_vectors import context_of
-from quorate.core.changes import EXCHANGE
+from quorate.core.causality.actor import remembers
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
+from quorate.core.causality.dotted_version_vectors import context_of, sync
+from quorate.core.causality.missed_writes import FirstEvent, Reply, need_no_read, replies_of
+from quorate.core.changes import EXCHANGE, Change
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
+from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit
-from quorate.core.record import TOMBSTONE, Record, decode_record, encode_record, record_of_peer
-from quorate.core.store import Failure, GetResult, PutResult
+from quorate.core.record import Record, encode_record, record_of_peer
+from quorate.core.store import Failure, GetResult, PutResult, counter_context
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
@@ -42,6 +39,8 @@ if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 _BROKEN: Final = "an internal error has ended the write; the log has more"
+_MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+_RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
 
@@ -49,17 +48,17 @@ class CellOperation:
     """One write of a key's cells, for one request or several."""
 
     __slots__ = (
-        "_before",
+        "_changes",
         "_coordinator",
         "_done",
         "_ends_ms",
-        "_found",
+        "_first",
         "_held",
         "_key",
-        "_lasts",
-        "_place",
+        "_lasting",
+        "_read_failure",
+        "_read_records",
         "_requests",
-        "_sent",
         "_settled",
     )
 
@@ -69,22 +68,20 @@ class CellOperation:
         self._coordinator = coordinator
         self._key = key
         self._requests = requests
+        self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
         self._done = done
         self._ends_ms = max([one.ends_ms for one in requests])
-        self._before = Record({}, [])
-        """What the event of the first round was built on."""
-        self._sent = self._before
-        """The record with that event, which nodes hold."""
+        self._first: FirstEvent | None = None
+        """An event that was sent without a read, and that a second round can complete."""
         self._held: list[Record] = []
-        """What some of them held before: the second round has begun."""
-        self._place = (0, 0)
-        """Where that event comes among all events."""
+        """What other nodes held before that event: the second round has begun."""
         self._settled = False
-        """What is built on now is all that was acknowledged before."""
-        self._lasts = False
-        """W nodes hold what is built on now."""
-        self._found: Previous | None = None
-        """What a fallback has read from others."""
+        """This node has heard of every write that was acknowledged before."""
+        self._read_failure: Failure | None = None
+        self._read_records: list[Record] = []
+        """What a fallback has read from others. A replica stores it."""
+        self._lasting = -1
+        """The digest of a record that W nodes hold."""
 
     def start(self) -> None:
         """Build on what this node holds, or has heard from others."""
@@ -107,9 +104,16 @@ class CellOperation:
         if isinstance(plan, Failure):
             self._fail(plan)
             return
+        rules = Rules(bucket.ttl_ms, coordinator.view.metadata.level)
+        has_read = self._settled or self._read_failure is not None
+        completes = rules.level > 1 and need_no_read(self._changes)
+        if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
+            self._read(bucket, placement)
+            return
+        rules.apart = coordinator.peers.were_unusable(placement.keepers, EXPIRED_KEPT_MS)
         try:
-            found = self._found or coordinator.held(key, placement, plan)
-            record, marker = self._new_record(found, bucket.ttl_ms)
+            found = self._with(coordinator.held(key, placement, plan), self._read_records)
+            record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
         except Overloaded as error:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
             return
@@ -117,14 +121,29 @@ class CellOperation:
             self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
             return
         if record is None:
-            if not self._settled:
-                self._read(found[2])
+            if self._held:
+                self._fail(Failure("unknown", _MISSED))
                 return
-            record, marker, _ = found
-            if record is None or self._lasts:
+            if self._read_failure is not None:
+                self._fail(self._read_failure)
+                return
+            if not self._settled:
+                self._read(bucket, placement)
+                return
+            record, marker, digest = found
+            if record is None or self._lasting == digest:
                 self._answer(PutResult(context_of(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _with(self, found: Previous, others: list[Record]) -> Previous:
+        """What this node holds, merged with the records of others."""
+        record, marker, digest = found
+        for other in others:
+            if record is None or not remembers(marker, record.clock, other.clock):
+                marker = 0
+            record = other if record is None else sync(record, other)
+        return record, marker, digest
 
     def _send(
         self,
@@ -149,7 +168,7 @@ class CellOperation:
             key,
             body,
             NO_PREVIOUS if self._held else replaced,
-            PutResult(context_of(record, key_hash(key)), len(record.siblings)),
+            PutResult(counter_context(record, key_hash(key)), len(record.siblings)),
             self._w(),
             self._left_ms(),
             strict,
@@ -175,50 +194,58 @@ class CellOperation:
         stored = self._coordinator.storage.records.read(self._key)
         return () if stored is None or stored[0] != previous_digest else edits_between(stored[2], body)
 
-    def _new_record(self, found: Previous, ttl_ms: int) -> tuple[Record | None, int]:
-        """The record to store, and its marker; None: nothing has changed. Raises `Overloaded`."""
-        new_versions = self._coordinator.storage.new_versions
-        if self._held:
-            write, marker = new_versions.change_cells_again(found, self._sent, self._before, self._held, ttl_ms)
-            self._apply(write)
-            return write.result(), marker
+    def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
+        """The record to store, and its marker. None: nothing has changed, or the replies need a read first.
+
+        Raises `Overloaded`.
+        """
         if self._removes_nothing(found[0]):
             return None, 0
-        stored = None if found[2] == NO_PREVIOUS else self._coordinator.storage.records.read(self._key)
-        write, marker = new_versions.change_cells(found, ttl_ms, -1 if stored is None else len(stored[2]))
-        self._apply(write)
-        if not write.changed:
+        storage = self._coordinator.storage
+        stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
+        write, marker = storage.new_versions.change_cells(found, rules, -1 if stored is None else len(stored[2]))
+        replies = replies_of(write, self._changes)
+        any_refused = self._note(replies)
+        if not write.changed or (any_refused and not self._settled and self._read_failure is None):
             return None, marker
-        if found[0] is not None:
-            self._before = found[0]
-        self._sent, self._place = write.result(), write.place
-        return self._sent, marker
+        record = write.result()
+        if completes and not any_refused:
+            self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
+        return record, marker
+
+    def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
+        """The same for the second round. None: the replies are not known."""
+        first = self._first
+        if first is None:
+            return None, 0
+        known = self._with(found, [first.sent, *self._held])
+        write, marker = self._coordinator.storage.new_versions.change_cells(known, rules)
+        replies = first.complete(write, self._changes, self._held, rules)
+        if replies is None:
+            return None, 0
+        self._note(replies)
+        return write.result(), marker
+
+    def _note(self, replies: list[Reply]) -> bool:
+        """Give each request its outcome. Was any refused?"""
+        any_refused = False
+        for one, reply in zip(self._requests, replies, strict=True):
+            if isinstance(reply, CallerError):
+                one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
+                any_refused = True
+            else:
+                one.outcome = reply
+        return any_refused
 
     def _removes_nothing(self, record: Record | None) -> bool:
         """A shortcut for keys that are deleted and do not exist, which may be many: answer without an event."""
-        if record is not None and (record.cells or any(sibling.kind != TOMBSTONE for sibling in record.siblings)):
+        if record is not None and holds_values(record):
             return False
         for one in self._requests:
             if not all(change.removes for change in one.request.changes):
                 return False
             one.outcome = tuple([None if change.action == EXCHANGE else 0 for change in one.request.changes])
         return True
-
-    def _apply(self, write: CellWrite) -> None:
-        for one in self._requests:
-            changes, first = one.request.changes, one.outcome
-            try:
-                if self._held and not isinstance(first, Failure):
-                    one.outcome = tuple(write.apply_again(changes, first, self._place, self._removed_before))
-                else:
-                    one.outcome = tuple(write.apply(changes))
-            except WrongType as error:
-                one.outcome = Failure("wrong type", str(error))
-            except CallerError as error:
-                one.outcome = Failure("caller", str(error))
-
-    def _removed_before(self, name: bytes) -> bool:
-        return removed_before(self._place, self._coordinator.ports.clock.wall_ms(), name, self._before, self._held)
 
     def _on_put(self, result: PutResult | Failure) -> None:
         if isinstance(result, Failure):
@@ -237,35 +264,45 @@ class CellOperation:
         self._settled = True
         self.start()
 
-    def _read(self, digest: int) -> None:
-        """Read what was acknowledged before, and try again if that is not the record with this digest."""
-        coordinator, key = self._coordinator, self._key
-        partition, name, _ = split_storage_key(key)
-        bucket = coordinator.view.bucket(name)
-        placement = bucket.placements[partition]
-        r = min(max(bucket.properties.r_before_write, self._w()) + (not placement.coordinates), bucket.n)
-        get = GetOperation(coordinator, bucket, placement, key, r, self._left_ms())
-        get.start(lambda result: self._on_read(get, result, digest))
+    def _read(self, bucket: BucketView, placement: Placement) -> None:
+        """Read what was acknowledged before, and start again."""
+        w, left_ms = self._w(), self._left_ms()
+        r = min(max(bucket.properties.r_before_write, w) + (not placement.coordinates), bucket.n)
+        # If the read needs more nodes than the write, it leaves time for a write without it.
+        get = GetOperation(self._coordinator, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        get.start(lambda result: self._on_read(get, result))
 
-    def _on_read(self, get: GetOperation, result: GetResult | Failure, digest: int) -> None:
+    def _on_read(self, get: GetOperation, result: GetResult | Failure) -> None:
+        coordinator = self._coordinator
         if isinstance(result, Failure):
-            self._fail(result)
-            return
-        self._settled = True
-        self._lasts = len(get.answers) >= self._w() and not get.behind(get.digest)
-        if self._lasts and (not get.merged or get.digest == digest):  # Nobody knows more, so the outcomes hold.
-            self._answer(PutResult(result.context, 0))
-            return
-        if get.merged and get.placement.coordinates:
-            last_write_wins = get.bucket.last_write_wins
-            try:
-                self._coordinator.storage.records.merge(self._key, get.merged, last_write_wins, False, _ignore, None)
-            except StorageError as error:
-                self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
+            if result.kind != "unavailable" or self._left_ms() <= 1:
+                self._fail(result)
                 return
-        elif get.merged:
-            self._found = decode_record(get.merged), 0, NO_PREVIOUS
+            # The bucket stays writable. If a node that stores the write knows more, the reply says so.
+            self._read_failure = result
+        elif coordinator.view.version == get.version:
+            self._settled = True
+            if len(get.answers) >= self._w() and not get.behind(get.digest):
+                self._lasting = get.digest if get.placement.coordinates else NO_PREVIOUS
+        elif self._left_ms() <= 1:
+            self._fail(Failure("unavailable", _RING_CHANGED))
+            return
+        try:
+            if coordinator.view.version == get.version:
+                self._keep([get.merged] if get.merged else list(get.bodies.values()), get)
+        except (StorageError, PeerError) as error:
+            self._fail(Failure("unavailable", f"this node cannot store what the others hold: {error}"))
+            return
         self.start()
+
+    def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
+        """Take in the records that were read. Raises `StorageError`, `PeerError`."""
+        records = self._coordinator.storage.records
+        for body in filter(None, bodies):
+            if not get.placement.coordinates:
+                self._read_records.append(record_of_peer(body))
+            elif get.answers.get(self._coordinator.ports.number) != get.digest or not get.merged:
+                records.merge(self._key, body, get.bucket.last_write_wins, False, _ignore, None)
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.core.buckets import needs_serialised
-from quorate.core.cells import EXPIRY
+from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, Change
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
@@ -73,8 +73,8 @@ def _as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest
     changes = [Change(CLEAR, b"")]
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))
-        if request.ttl_ms >= 0:
-            changes.append(Change(ASSIGN, EXPIRY, now_ms + request.ttl_ms if request.ttl_ms else 0))
+        if request.ttl_ms >= 0 or request.expiry_ms:
+            changes.append(Change(ASSIGN, EXPIRY, request.lifetime(0, now_ms, 1)[1]))
     return PutRequest(
         request.bucket,
         request.key,
@@ -259,7 +259,7 @@ class Coordinator:
             record = self.storage.records.previous(storage_key(partition, request.bucket, request.key))[0]
         except StorageError:
             return False
-        return record is None or not record.cells
+        return record is None or not has_names(record.cells)
 
     def change_lifetime(self, request: LifetimeRequest, reply: LifetimeReply) -> None:
         """Change when the values of a key expire."""
@@ -339,7 +339,13 @@ class Coordinator:
             return
         try:
             found = self.held(key, placement, plan)
-            if found[0] is not None and found[0].cells and first is None and _is_plain(request):
+            if (
+                found[0] is not None
+                and found[0].cells
+                and has_names(found[0].cells)
+                and first is None
+                and _is_plain(request)
+            ):
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             result, body, marker, previous_digest, replaces_all = self.storage.new_versions.coordinate(

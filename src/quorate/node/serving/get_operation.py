@@ -27,12 +27,13 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, PeerError, StorageError
+from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
-from quorate.core.record import Context, Record, Sibling, encode_record
-from quorate.core.store import Collection, Failure, GetRequest, GetResult, shown
+from quorate.core.record import Record, encode_record
+from quorate.core.store import Failure, GetRequest, GetResult, got
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.view import BucketView, Placement
 
@@ -367,15 +368,23 @@ class GetOperation(GetTally):
             record = self._merge()
         except _Unreadable as found:
             return self._pass_over(found.digest)
-        siblings: list[Sibling] = []
-        collection: Collection | None = None
-        if record is not None:
-            if self.bucket.shows_one and len(record.siblings) > 1:
-                record = resolve_last_write_wins(record)
-            now_ms = self.coordinator.ports.clock.wall_ms()
-            siblings = live_siblings(record, now_ms)
-            if record.cells:
-                siblings, collection = shown(siblings, record.cells, now_ms)
+        if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
+            record = resolve_last_write_wins(record)
+        now_ms = self.coordinator.ports.clock.wall_ms()
+        if record is None or record.cells:
+            result = got(record, key_hash(self.key), now_ms)
+        else:  # As `got` does, which is not compiled.
+            result = GetResult(context_of(record, key_hash(self.key)), live_siblings(record, now_ms))
+        siblings, collection = result.siblings, result.collection
+        if (
+            not siblings
+            and collection is None
+            and self.bucket.serialised
+            and record is not None
+            and holds_values(record)
+        ):
+            self._settle()  # It has expired, which a majority has to decide.
+            return DONE
         if not siblings and collection is None and self.unknowing and not self.proves_absence():
             return self.hear_more()
         self.answered = True
@@ -383,10 +392,7 @@ class GetOperation(GetTally):
         self.coordinator.load.measures.gets[
             "ok" if len(siblings) == 1 or collection is not None else "siblings" if siblings else "not_found"
         ] += 1
-        name = key_hash(self.key)
-        self.reply(
-            GetResult(Context({}, 0, name) if record is None else context_of(record, name), siblings, collection)
-        )
+        self.reply(result)
         behind = self.behind(self.digest)
         if behind:
             self._repair(behind)

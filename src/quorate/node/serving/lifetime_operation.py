@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of
-from quorate.core.cells import EXPIRY, live_cells
+from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, IF_KEY_PRESENT, Change
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
@@ -82,11 +82,11 @@ class LifetimeOperation:
                 self._reply(coordinator.load.put_failed(Failure("unavailable", TOO_LATE)))
             return
         record = decode_record(get.merged)
-        if live_cells(record.cells, coordinator.ports.clock.wall_ms()) and not self._cells_done:
+        if has_names(record.cells) and not self._cells_done:
             self._result = LifetimeResult(result.siblings, result.collection)
             self._change_cells()
             return
-        changed = change_lifetime(record, self._request.expiry_ms, coordinator.ports.clock.wall_ms())
+        changed = change_lifetime(record, self._request.expiry_ms, coordinator.ports.clock.wall_ms(), bucket.ttl_ms > 0)
         if not self._cells_done:
             self._result = LifetimeResult(result.siblings, result.collection)
         if changed is record:
@@ -96,7 +96,7 @@ class LifetimeOperation:
         self._write(bucket, placement, get.key, encode_record(changed), put_result)
 
     def _change_cells(self) -> None:
-        """Cells expire together, by a cell of their own. A string that was counted up has a value beside them."""
+        """A key with cells gets its lifetime in one event. Quorate 0.1 leaves out the string beside a counter."""
         request = self._request
         change = Change(ASSIGN, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
@@ -104,7 +104,9 @@ class LifetimeOperation:
             self._cells_done = True
             if isinstance(result, Failure):
                 self._reply(result)
-            elif self._result.siblings:
+            elif result.outcomes == (None,):  # The key is gone by now.
+                self._reply(LifetimeResult([]))
+            elif self._result.siblings and self._coordinator.view.metadata.level == 1:
                 self.start()
             else:
                 self._reply(self._result)

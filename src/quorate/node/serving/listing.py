@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from quorate.core.causality.dotted_version_vectors import context_of, live_siblings, resolve_last_write_wins
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.errors import CallerError, StorageError
 from quorate.core.keyspace import ALL_BUCKETS, canonical_name, key_hash, slot_of_tag, split_listed_key, storage_key
 from quorate.core.limits import (
@@ -58,7 +58,7 @@ from quorate.core.messages import (
 )
 from quorate.core.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.core.record import decode_record
-from quorate.core.store import Failure, GetRequest, GetResult, KeysPage, KeysRequest, shown
+from quorate.core.store import Failure, GetRequest, GetResult, KeysPage, KeysRequest, got
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.serving.get_operation import NO_ROOM
 from quorate.node.serving.replica import Replica
@@ -355,9 +355,7 @@ class Listing:
         self._read_bytes += len(stored[2])
         if coordinator.view.bucket(name).shows_one:
             record = resolve_last_write_wins(record)
-        now_ms = coordinator.ports.clock.wall_ms()
-        siblings, collection = shown(live_siblings(record, now_ms), record.cells, now_ms)
-        return GetResult(context_of(record, key_hash(stored_key)), siblings, collection)
+        return got(record, key_hash(stored_key), coordinator.ports.clock.wall_ms())
 
     def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""

@@ -13,11 +13,11 @@ import msgspec
 
 from quorate.core import messages
 from quorate.core.buckets import DEFAULTS
-from quorate.core.causality.dotted_version_vectors import live_siblings, resolve_last_write_wins, sync
-from quorate.core.cells import live_cells
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.edits import edited
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
+from quorate.core.generations import lives
 from quorate.core.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key, storage_key
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.core.messages import (
@@ -346,8 +346,7 @@ class Replica:
             record = decode_record(body)
             if self._view.bucket(bucket).last_write_wins:
                 record = resolve_last_write_wins(record)  # It may be older than the bucket's property.
-            live = bool(live_siblings(record, now_ms)) or bool(live_cells(record.cells, now_ms))
-            return ScannedKey(key, digest, live)
+            return ScannedKey(key, digest, lives(record, now_ms))
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True)

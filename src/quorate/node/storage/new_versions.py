@@ -10,13 +10,12 @@ not cover, in such a bucket as in all others.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
-from quorate.core.causality.before_event import before_event
+from quorate.core.causality.cell_events import Rules, writes_level_2
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
@@ -50,8 +49,10 @@ from quorate.core.record import (
     encode_record,
 )
 from quorate.core.store import PutRequest, PutResult
+from quorate.core.sums import counter_marks, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
+from quorate.node.view import ClusterView
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
 """What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
@@ -68,9 +69,12 @@ _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in
 class NewVersions:
     """The events of this store."""
 
-    __slots__ = ("_clock", "_epochs", "_hybrid_clock", "_member")
+    __slots__ = ("_clock", "_epochs", "_hybrid_clock", "_member", "_view")
 
-    def __init__(self, *, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock) -> None:
+    def __init__(
+        self, *, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: ClusterView
+    ) -> None:
+        self._view = view
         self._member = member
         self._epochs = epochs
         self._hybrid_clock = hybrid_clock
@@ -109,8 +113,9 @@ class NewVersions:
                 return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
-        if request.ttl_ms >= 0:
-            ttl_ms = request.ttl_ms
+        kind, expiry_ms = TOMBSTONE if delete else VALUE, 0
+        if not delete and (ttl_ms or request.ttl_ms > 0 or request.expiry_ms):
+            kind, expiry_ms = request.lifetime(ttl_ms, self._clock.wall_ms(), self._view.metadata.level)
         return self._add(
             found,
             name,
@@ -118,8 +123,8 @@ class NewVersions:
             replaces_all,
             b"" if delete else request.value,
             request.content_type,
-            TOMBSTONE if delete else VALUE,
-            self._clock.wall_ms() + ttl_ms if ttl_ms > 0 and not delete else 0,
+            kind,
+            expiry_ms,
             operation,
             request.repeated,
             seen.clock if last_write_wins and seen is not None and record is not None and record.cells else None,
@@ -183,6 +188,11 @@ class NewVersions:
         new = update(record, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
+        before = () if record is None else record.cells
+        if (before or context.marks) and writes_level_2(record, self._view.metadata.level):
+            new = Record(
+                new.clock, new.siblings, with_marks(before, new.cells, context.marks, (actor, new.clock[actor]), time)
+            )
         siblings = new.siblings
         count = len(siblings)
         if count == 1 and not new.cells:
@@ -193,7 +203,7 @@ class NewVersions:
                 "replace them"
             )
         own = next(sibling for sibling in siblings if sibling.actor == actor)
-        result = PutResult(context_after(new, replaced, own, name), count)
+        result = PutResult(replace(context_after(new, replaced, own, name), marks=counter_marks(new.cells)), count)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _second_round(
@@ -205,6 +215,7 @@ class NewVersions:
         sent = decode_record(body)
         own, name = sent.siblings[0], key_hash(key)
         here = record if record is not None else sent
+        kept = unseen_cells(sent.cells, {})
         if own.operation in told.ended or has_ended(here, own.operation):
             raise CallerError(_ENDED_MEANWHILE)
         seen = join_contexts(context_of(sent, name), told)
@@ -212,27 +223,30 @@ class NewVersions:
             marker = 0
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
         if event is not None:
-            if event.time <= told.time or told.ended:
+            cells = sent.cells
+            marks = told.marks if writes_level_2(here, self._view.metadata.level) else ()
+            if event.time <= told.time or told.ended or marks:
                 event = replace(event, ended=latest_of(event.ended + told.ended))
                 event, marker = self._gone_on(
                     event, marker, max(event.time, told.time, context_of(here).time), here.clock
                 )
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
-            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], sent.cells))
+                if marks:
+                    cells = with_marks(cells, kept, marks, event.dot, event.time)
+            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], cells))
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
             new = sync(here, Record(seen.clock, [], sent.cells))
             if context_of(here).time <= told.time or not (new.siblings or new.cells):
                 value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
-                keeps = before_each(sent.cells, seen.clock) if sent.cells else None
+                keeps = before_each(kept, seen.clock) if kept else None
                 made = self._add(
                     found, name, seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, keeps
                 )
                 return made[0], made[1], made[2], NO_PREVIOUS, False
         if last_write_wins:
             new = resolve_last_write_wins(new)
-        if sent.cells:
-            seen = replace(seen, clock=before_each(sent.cells, seen.clock))
+        seen = replace(seen, clock=before_each(kept, seen.clock), marks=counter_marks(new.cells))
         return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
@@ -252,7 +266,7 @@ class NewVersions:
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
         return replace(event, actor=actor, counter=counter, time=time), marker
 
-    def change_cells(self, found: Previous, ttl_ms: int, size_bytes: int = -1) -> tuple[CellWrite, int]:
+    def change_cells(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[CellWrite, int]:
         """Begin an event that changes cells of the record that was `found`, and say which marker it gets.
         `size_bytes`: of that record, as it is stored; -1: not known.
 
@@ -260,20 +274,9 @@ class NewVersions:
         """
         record, marker, _ = found
         actor, marker = self.actor_of(record, marker)
-        return self._cell_write(record, actor, ttl_ms, False, size_bytes), marker
-
-    def change_cells_again(
-        self, found: Previous, sent: Record, built_on: Record, held: Sequence[Record], ttl_ms: int
-    ) -> tuple[CellWrite, int]:
-        """Begin one that takes the place of the event that made `sent` (see `before_event`).
-
-        Raises `Overloaded`.
-        """
-        record, marker, _ = found
-        if record is None or not all(remembers(marker, record.clock, other.clock) for other in held):
-            marker = 0
-        actor, marker = self.actor_of(record, marker)
-        return self._cell_write(before_event(sent, built_on, held, record, actor), actor, ttl_ms, True, -1), marker
+        now_ms = self._clock.wall_ms()
+        time = self._hybrid_clock.tick(now_ms, context_of(record).time)
+        return CellWrite(record, actor, time, now_ms, rules, size_bytes), marker
 
     def time_after(self, time: int) -> int:
         """An HLC time for an event that follows one at `time`."""
@@ -286,8 +289,3 @@ class NewVersions:
         elif record.clock.get(marker, 0) > _COUNTER_MAX:
             return self._epochs.mint(), marker
         return marker, marker
-
-    def _cell_write(self, record: Record | None, actor: Actor, ttl_ms: int, again: bool, size_bytes: int) -> CellWrite:
-        now_ms = self._clock.wall_ms()
-        time = self._hybrid_clock.tick(now_ms, context_of(record).time)
-        return CellWrite(record, actor, time, now_ms, ttl_ms, again, size_bytes)

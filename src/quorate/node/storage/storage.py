@@ -65,7 +65,7 @@ class Storage:
         )
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.new_versions = NewVersions(
-            member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock
+            member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
         self.records = RecordStore(
             commits=self.commits,

@@ -81,7 +81,7 @@ def expired_values_are_answered(patches: Patches) -> None:
 
 @mutant("Listings contain deleted and expired keys.", ("L",))
 def what_is_dead_is_listed(patches: Patches) -> None:
-    patches.replace(replica, "live_siblings", lambda record, now_ms: record.siblings)
+    patches.replace(replica, "lives", lambda record, now_ms: bool(record.siblings))
 
 
 @mutant(

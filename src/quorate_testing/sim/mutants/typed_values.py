@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from functools import reduce
 from typing import Any
 
-from quorate.core.causality import cell_writes, dotted_version_vectors
+from quorate.core.causality import cell_writes, dotted_version_vectors, missed_writes
 from quorate.core.causality.cells import place_of
-from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.cells import amount_in
 from quorate.core.messages import FLAG_CHANGES_CELLS
 from quorate.core.record import Cell, Cells, Record
 from quorate.node.serving import replica
 from quorate.node.serving.forward import ForwardOperation
-from quorate.node.storage import new_versions, records
+from quorate.node.storage import records
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -43,19 +42,18 @@ def a_merge_brings_removed_members_back(patches: Patches) -> None:
 @mutant("An increment replaces the partial sum of another node.", ("cells",), TYPED, FEW)
 def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
     def own_sum(self: Any, cells: list[Cell]) -> Cell | None:
-        return next((cell for cell in cells if isinstance(cell.value, int | float)), None)
+        return next((cell for cell in cells if amount_in(cell.value) is not None), None)
 
     patches.replace(cell_writes.CellWrite, "_own_sum", own_sum)
 
 
-@mutant("The second round of an increment forgets what the first has replaced.", ("cells",), TYPED, FEW)
-def a_second_round_forgets_what_the_first_has_replaced(patches: Patches) -> None:
-    def before_event(sent: Record, built_on: Record, held: Any, here: Record | None, actor: int) -> Record:
-        event = next(dot for dot in sent.clock.items() if built_on.clock.get(dot[0], 0) < dot[1])
-        merged = reduce(sync, held, sent if here is None else sync(sent, here))
-        return Record(merged.clock, merged.siblings, tuple([cell for cell in merged.cells if cell.dot != event]))
+@mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW)
+def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
+    def complete(self: Any, *rest: Any) -> Any:
+        genuine(self, *rest)
+        return self.replies
 
-    patches.replace(new_versions, "before_event", before_event)
+    genuine = patches.replace(missed_writes.FirstEvent, "complete", complete)
 
 
 @mutant("Replicas do not report members and increments that the coordinator has missed.", ("cells",), TYPED, FEW)

@@ -183,4 +183,6 @@ def test_a_large_value_has_as_much_time_as_in_a_set() -> None:
     value = "v" * (4 << 20)
     cluster.delay_ms = {2: 600, 3: 600}
     assert client.call("SET", "b:k", value) == b"OK"
+    cluster.world.run(2_000)
+    cluster.delay_ms = {2: 300, 3: 300}  # It takes two round trips.
     assert client.call("GETSET", "b:k", value) == value.encode()

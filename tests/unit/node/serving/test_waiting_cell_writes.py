@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorate.core.cells import HASH
+from quorate.core.cells import HASH, SET
 from quorate.core.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.core.store import Failure, PutRequest
-from tests.unit.node.serving.test_cells import TIMEOUT_MS, add, change, field, held, increment, remove
+from tests.unit.node.serving.test_cells import TIMEOUT_MS, add, change, field, held, increment
 from tests.unit.node.serving.test_cells_lost_and_doubled import behind
 from tests.unit.small_cluster import SmallCluster
 
@@ -75,15 +75,15 @@ def test_a_write_that_fails_by_a_bug_does_not_hold_up_the_others() -> None:
 
 @pytest.mark.parametrize("w", [1, 2, 3])
 def test_nothing_to_do_is_only_said_of_what_w_nodes_hold(w: int) -> None:
-    """The first removal was stored on one node alone, and its client asks again: what it is told must last."""
+    """The first addition was stored on one node alone, and its client asks again: what it is told must last."""
     cluster = SmallCluster()
-    change(cluster, 1, add(b"m"), add(b"n"))
+    change(cluster, 1, add(b"n"))
     cluster.world.run(10)
     cluster.muted |= {2, 3}
-    answer = change(cluster, 1, remove(b"m"), timeout_ms=300, w=3)
+    answer = change(cluster, 1, add(b"m"), timeout_ms=300, w=3)
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     cluster.muted.clear()
-    assert change(cluster, 1, remove(b"m"), w=w) == [0]
+    assert change(cluster, 1, Change(ASSIGN, SET + b"m", None, IF_ABSENT), w=w) == [None]
     bodies = cluster.bodies(b"k")
     assert bodies.count(bodies[0]) >= w
 

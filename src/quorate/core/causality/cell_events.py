@@ -1,0 +1,234 @@
+"""The record after an event that changes cells: its values, its lifetime, its marks, and what stays of expired values.
+
+`cell_writes` applies the commands. This module reads the record for it, and puts the new one together. It holds all
+that differs between always-writable buckets, `conflicts=none` buckets and feature level 1.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.causality.cells import place_of
+from quorate.core.causality.dotted_version_vectors import (
+    context_of,
+    kind_of,
+    own_expiry_ms,
+    update,
+    with_lifetime,
+)
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.version_vectors import end_of_block
+from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.generations import Generation, claimed, generation_of, has_generations
+from quorate.core.limits import CELLS_MAX
+from quorate.core.record_types import TOMBSTONE, VALUE, Actor, Cell, Cells, Lifetime, Mark, Record, Sibling, StoredValue
+from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, marks_for, without_marked
+
+EXPIRED_KEPT_MS: Final = 600_000
+"""How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
+longer lifetime to arrive."""
+_EXPIRED_BYTES_MAX: Final = 8 << 20
+
+
+class Rules:
+    """What a write has to know of its bucket and its cluster."""
+
+    __slots__ = ("apart", "level", "linear", "ttl_ms")
+
+    def __init__(
+        self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart: bool = False
+    ) -> None:
+        self.ttl_ms = ttl_ms
+        self.level = level
+        self.linear = linear
+        """Nothing is concurrent: the bucket has `conflicts=none`."""
+        self.apart = apart
+        """A replica of the key is unreachable, or was recently. It may know of a longer lifetime."""
+
+
+def writes_level_2(record: Record | None, level: int) -> bool:
+    """Members adopt a level at different moments. A record that is in the new form shows that it was raised."""
+    return level > 1 or (record is not None and (has_generations(record.cells) or bool(mark_cells(record.cells))))
+
+
+class CellEvent:
+    """One event on `record`. The writer changes the public attributes, and then calls `result`."""
+
+    def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
+        self._record = record
+        self._rules = rules
+        self._level_2 = writes_level_2(record, rules.level)
+        self.actor = actor
+        self.counter = end_of_block(record.clock.get(actor, 0)) + 1
+        self.time = time
+        self.now_ms = now_ms
+        self.merges = self._level_2 and not rules.linear
+        """Does the event leave runs, marks and expired generations for concurrent events?"""
+        self.found = found = self._generation()
+        self.marks: dict[Run, Mark] = counting_marks(record.cells, found.since) if found.cells else {}
+        if rules.linear and self.marks:  # They are from before the bucket was converted.
+            found.cells, self.marks = without_marked(found.cells, self.marks), {}
+        self.since = found.since
+        self.expiry_ms = found.expiry_ms
+        self.own = found.own
+        self.sets_lifetime = False
+        self.reset_names: set[bytes] = set()
+        """Cells that were assigned or removed."""
+        self.cleared = False
+        """Everything was removed."""
+        if not found.lives:
+            self.begin_generation()
+
+    def _generation(self) -> Generation:
+        record = self._record
+        found = generation_of(record, self.now_ms)
+        if found.since or not found.lives:
+            return found
+        # Plain strings, or cells of level 1: what lives of them gets one lifetime.
+        if found.cells and has_generations(record.cells):
+            return found
+        heads = lifetime_cells(record.cells) if found.cells else ()
+        return claimed(found.siblings, heads, found.cells, self.now_ms)
+
+    def begin_generation(self) -> None:
+        """The key holds nothing, so what is written next creates it."""
+        self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
+
+    def cell(self, name: bytes, value: StoredValue) -> Cell:
+        return Cell(name, self.actor, self.counter, self.time, value)
+
+    def result(self, string: bytes | None, cells: Cells, counter: int) -> Record:
+        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
+        record, found = self._record, self.found
+        lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
+        if not self.own:
+            self.expiry_ms = self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
+        keeps_from = self._keeps_from()
+        expired = self._expired(keeps_from)
+        if string is not None:
+            own = self.own and bool(self.expiry_ms or self._rules.ttl_ms)
+            kind = kind_of(self.expiry_ms, own) if self._level_2 else VALUE
+            siblings = self._only_sibling(string, kind, self.expiry_ms)
+        elif not lives and not expired:
+            siblings = self._only_sibling(b"", TOMBSTONE, 0)
+        else:
+            siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
+        values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
+        clock = {**record.clock, self.actor: counter if values else self.counter}
+        marks = self._marks(cells, values) if self.merges else []
+        if not values and (string is not None or not lives):
+            return Record(clock, siblings, tuple(marks))
+        if not self._level_2:
+            return Record(clock, siblings, (self.cell(LATEST, None), *self._level_1_lifetime(cells), *cells))
+        if lives:
+            lifetime = Lifetime(self.since, self.expiry_ms, self.own, bool(expired))
+        else:
+            lifetime = Lifetime(self.time, self.now_ms, False, True)
+        own_lifetime = self._own_lifetime(lives, keeps_from) if values else []
+        return Record(clock, siblings, (self.cell(LATEST, lifetime), *marks, *own_lifetime) + values)  # noqa: RUF005
+
+    def _only_sibling(self, value: bytes, kind: int, expiry_ms: int) -> list[Sibling]:
+        record = Record(self._record.clock, self._record.siblings)
+        return update(record, context_of(record), self.actor, self.time, value, "", kind, expiry_ms, 0).siblings
+
+    def _keeps_from(self) -> int:
+        """The HLC time from which on expired values stay in the record."""
+        found = self.found
+        if self.cleared or not self.merges:
+            return self.time
+        if not found.lives:
+            return 0 if self._rules.apart else found.previous
+        is_young = self.now_ms < (found.since >> LOGICAL_BITS) + EXPIRED_KEPT_MS
+        return 0 if found.since and (self._rules.apart or is_young) else self.time
+
+    def _expired(self, keeps_from: int) -> Cells:
+        if not self.found.expired:
+            return ()
+        kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
+        if self._rules.apart and not self.found.lives:
+            # Generations pile up. The first is the one that the other side knows.
+            size_bytes = sum(
+                [len(cell.name) + len(cell.value if isinstance(cell.value, bytes) else b"") for cell in kept]
+            )
+            if len(kept) > CELLS_MAX or size_bytes > _EXPIRED_BYTES_MAX:
+                kept = [cell for cell in kept if cell.time < self.found.previous]
+        return tuple(kept)
+
+    def _siblings(self, keeps_from: int) -> list[Sibling]:
+        """The strings and tombstones that stay, with the lifetime that the key has now."""
+        record, found = self._record, self.found
+        if not record.siblings:
+            return []
+        live = [one.dot for one in found.siblings]
+        # Beside a string that lives, an expired one would share its lifetime, and return.
+        in_generations = not found.lives or has_names(record.cells) and has_generations(record.cells)  # noqa: RUF021
+        siblings = []
+        for one in record.siblings:
+            if one.dot in live:
+                siblings.append(self._with_lifetime(one))
+            elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
+                siblings.append(one)
+        return siblings
+
+    def _with_lifetime(self, string: Sibling) -> Sibling:
+        expiry_ms = self.expiry_ms
+        if self.sets_lifetime:
+            return with_lifetime(string, max(expiry_ms, self.now_ms) if expiry_ms else 0)
+        outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
+        if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
+            return with_lifetime(string, expiry_ms, own=False)  # The bucket's `ttl` is new, or shorter now.
+        return string
+
+    def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Cell]:
+        """The cells `EXPIRY`. That of the last expired generation stays for writers that have not heard of it."""
+        kept: list[Cell] = []
+        ended: Cell | None = None
+        if not self.cleared and has_names(self._record.cells):
+            for cell in cells_of(self._record.cells, EXPIRY):
+                if isinstance(cell.value, int) and (cell.value < 0 or self._is_level_1_rest()):
+                    continue
+                if not self.found.lives or cell.time < self.found.since:
+                    if keeps_from <= cell.time < self.since and (ended is None or _expiry_in(ended) < _expiry_in(cell)):
+                        ended = cell if 0 < _expiry_in(cell) <= self.since >> LOGICAL_BITS else ended
+                elif lives and not self.sets_lifetime and self.since == self.found.since:
+                    kept.append(cell)
+        if ended is not None:
+            kept.append(ended)
+        if lives and self.sets_lifetime:
+            kept.append(self.cell(EXPIRY, Lifetime(self.since, self.expiry_ms, True)))
+        return sorted(kept, key=place_of)
+
+    def _is_level_1_rest(self) -> bool:
+        """Does a string live on after its cells of level 1 have expired?"""
+        return bool(self.found.siblings) and not self.found.cells and not has_generations(self._record.cells)
+
+    def _level_1_lifetime(self, cells: Cells) -> Cells:
+        """One number for all cells, negative if it is the bucket's. A counter gets that of its string."""
+        if not cells:
+            return ()
+        if self.found.siblings and not self.cleared and not self.sets_lifetime:
+            expiry_ms = self.found.siblings[-1].expiry_ms
+            return (self.cell(EXPIRY, expiry_ms),) if expiry_ms or self._rules.ttl_ms else ()
+        if self.own and not self.sets_lifetime:
+            return cells_of(self._record.cells, EXPIRY)
+        if self.own or self.expiry_ms:
+            return (self.cell(EXPIRY, self.expiry_ms if self.own else -self.expiry_ms),)
+        return ()
+
+    def _marks(self, live: Cells, values: Cells) -> list[Cell]:
+        cells = self._record.cells
+        new: list[Mark] = []
+        if self.cleared:
+            new = marks_for(cells)
+        else:
+            for name in sorted(self.reset_names):
+                new += marks_for(cells_of(cells, name))
+        if self.sets_lifetime and self.expiry_ms:
+            new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
+        return marks_after(mark_cells(cells), new, values, (self.actor, self.counter), self.time, self.found.since)
+
+
+def _expiry_in(cell: Cell) -> int:
+    value = cell.value
+    return value.expiry_ms if isinstance(value, Lifetime) else value if isinstance(value, int) else 0

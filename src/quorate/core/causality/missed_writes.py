@@ -1,0 +1,141 @@
+"""Writes of cells that need no read before them, and what becomes of one whose coordinator had missed something.
+
+Increments, assignments and DEL do the same whatever the key holds, so they are sent at once. A replica that knew more
+returns the record that it held. The first event then stays as it is. The replies are computed again, and a second event
+completes the first: it replaces the values that were missed, and corrects the lifetime.
+
+Only a request that should have been refused, such as an increment of text, has its own cells removed again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.causality.cells import differences, place_of
+from quorate.core.causality.dotted_version_vectors import context_of, sync
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.version_vectors import covers
+from quorate.core.cells import EXPIRY, cells_of, cells_of_type
+from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome
+from quorate.core.errors import CallerError, WrongType
+from quorate.core.record_types import Record
+
+Reply = tuple[Outcome, ...] | CallerError
+"""Of one request."""
+_NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
+
+
+def need_no_read(requests: Sequence[tuple[Change, ...]]) -> bool:
+    """Can `complete` make these right afterwards? They must all do the same, so that their order does not matter."""
+    action = requests[0][0].action
+    if action not in _NEED_NO_READ:
+        return all(changes == DELETE for changes in requests)
+    for changes in requests:
+        for change in changes:
+            if change.action != action or change.conditions or change.name == EXPIRY:
+                return False
+    return True
+
+
+def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
+    """Apply the requests, one after the other."""
+    replies: list[Reply] = []
+    for changes in requests:
+        try:
+            replies.append(tuple(write.apply(changes)))
+        except CallerError as error:
+            replies.append(error)
+    return replies
+
+
+class FirstEvent:
+    """The event of `write`, which has made `sent` of `built_on`."""
+
+    def __init__(self, write: CellWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
+        self.dot = write.dot
+        self.time = write.event.time
+        self.now_ms = write.event.now_ms
+        self.built_on = built_on
+        self.sent = sent
+        self.replies = replies
+
+    def complete(
+        self, second: CellWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
+    ) -> list[Reply] | None:
+        """Make `second`, an event on all that is known by now, and return the replies. None: they are not known.
+
+        `held`: what other nodes held when the first event reached them.
+        """
+        before = self.built_on
+        for record in held:
+            before = sync(before, self._without_event(record))
+        informed = CellWrite(before, self.dot[0], self.time, self.now_ms, rules)
+        replies = replies_of(informed, requests)
+        replaces = self._misses_values(before, requests)
+        for place, changes in enumerate(requests):
+            reply, first = replies[place], self.replies[place]
+            assert isinstance(first, tuple), "a request that is refused waits for a read"
+            if isinstance(reply, tuple):
+                replies[place] = self._in_order_of_time(changes, first, reply, before, second.event.now_ms)
+                if replaces:
+                    replies_of(second, [changes])
+            elif not self._was_wrong(changes[0], reply, informed):
+                replies[place] = first
+            elif second.dot[0] != self.dot[0]:
+                return None
+            else:
+                for change in changes:
+                    second.take_back(change, self.dot[1], isinstance(reply, WrongType))
+        second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
+        second.changed = True
+        return replies
+
+    def _without_event(self, record: Record) -> Record:
+        """What a node would hold if others had not told it of the event already. It is only read, never stored."""
+        if not covers(record.clock, *self.dot):
+            return record
+        replaced = differences(self.built_on.cells, self.sent.cells)[0]
+        cells = sorted([cell for cell in record.cells if cell.dot != self.dot] + replaced, key=place_of)
+        siblings = [one for one in record.siblings if one.dot != self.dot]
+        siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
+        return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(cells))
+
+    def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:
+        """Is there anything that the event should have replaced, and did not know?"""
+        action = requests[0][0].action
+        if action != ASSIGN:
+            return action == CLEAR
+        known = self.built_on.clock
+        names = [change.name for changes in requests for change in changes]
+        return any(not covers(known, *cell.dot) for name in names for cell in cells_of(before.cells, name))
+
+    def _was_wrong(self, change: Change, error: CallerError, informed: CellWrite) -> bool:
+        """Did the request have to be refused? Not if its own type is only hidden by a concurrent one, or for size."""
+        if isinstance(error, WrongType):
+            return not cells_of_type(informed.event.found.cells, change.name[:1])
+        return change.action == ADD
+
+    def _in_order_of_time(
+        self,
+        changes: tuple[Change, ...],
+        first: tuple[Outcome, ...],
+        informed: tuple[Outcome, ...],
+        before: Record,
+        now_ms: int,
+    ) -> tuple[Outcome, ...]:
+        """Two coordinators may add the same member, or delete the same key, and each hear of the other. The earlier one
+        keeps its reply, so that one client is told that it was the one. A time in the future proves no such order."""
+        begin, end = (self.time, self.dot[0]), (now_ms + 1 << LOGICAL_BITS, 0)
+        if changes[0].action == CLEAR:
+            latest = context_of(before).time
+            return first if first[0] and self.time <= latest < end[0] else informed
+        outcomes = list(informed)
+        for place, change in enumerate(changes):
+            cells = cells_of(before.cells, change.name)
+            is_new = change.action == ASSIGN and first[place] == ADDED
+            if is_new and all(begin < (cell.time, cell.actor) < end for cell in cells):
+                outcomes[place] = ADDED
+        return tuple(outcomes)

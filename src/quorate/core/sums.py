@@ -1,0 +1,169 @@
+"""Partial sums, and the marks that make each increment count once.
+
+An actor adds to one cell of its own for each number. That cell holds the total of a *run*: the actor's increments since
+it last saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the cells that it sees. But the actor may continue the
+run before it hears of the reset, and its new cell holds the whole total again. So the reset leaves a *mark* that says
+how much of the run it has seen, and readers subtract the latest mark of each run.
+
+A command that sets a lifetime leaves *checkpoints*: marks that count only when what they have seen has expired.
+
+Marks are cells, so they merge like all others. Their number is bounded:
+- An actor needs none for its own runs. A key that is always written at the same node has no marks.
+- There is one mark and one checkpoint for each run, and several only if they were written concurrently.
+- An actor removes the marks of its runs that have ended. Any writer removes marks after `MARKS_KEPT_MS`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from operator import attrgetter
+from struct import Struct
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.cells import COUNTER, EXPIRY, MARK, amount_in, cells_of
+from quorate.core.limits import CELLS_BYTES_MAX
+from quorate.core.numbers import amount_of, total
+from quorate.core.ranges import FLOAT_MAX
+from quorate.core.record_types import Actor, Cell, Cells, Dot, Mark, Sum
+
+MARKS_KEPT_MS: Final = 30 * 86_400_000
+"""The longest partition after which a reset is still exact."""
+_MARK_BYTES: Final = 70
+"""What a mark takes beside the name of its cell. All marks of a key together take at most `CELLS_BYTES_MAX`."""
+
+Run = tuple[bytes, Actor, int]
+"""The cell's name, the actor, and `Sum.run`."""
+
+_name: Final = attrgetter("name")
+_time: Final = attrgetter("time")
+_MARK_NAME: Final = Struct(">QQQ?")
+
+
+def run_of(cell: Cell) -> Run:
+    """The run of a partial sum."""
+    value = cell.value
+    return (cell.name, cell.actor, value.run if isinstance(value, Sum) else 0)
+
+
+def mark_cells(cells: Cells) -> Cells:
+    """The cells that hold marks."""
+    return cells[bisect_left(cells, MARK, key=_name) : bisect_left(cells, EXPIRY, key=_name)]
+
+
+def marks_in(cells: Cells) -> list[Mark]:
+    return [cell.value for cell in mark_cells(cells) if isinstance(cell.value, Mark)]
+
+
+def marks_for(cells: Iterable[Cell], reset: bool = True) -> list[Mark]:
+    """The marks of a write that has seen the sums among `cells`."""
+    marks = []
+    for cell in cells:
+        amount = amount_in(cell.value)
+        if amount is not None:
+            marks.append(Mark(cell.name, cell.actor, run_of(cell)[2], cell.counter, cell.time, amount, reset))
+    return marks
+
+
+def counting_marks(cells: Cells, since: int) -> dict[Run, Mark]:
+    """The mark that readers subtract from each run. `since`: when the present generation began."""
+    found: dict[Run, Mark] = {}
+    for mark in marks_in(cells):
+        if mark.reset or mark.time < since:
+            run = (mark.name, mark.actor, mark.run)
+            if run not in found or found[run].counter < mark.counter:
+                found[run] = mark
+    return found
+
+
+def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
+    """`cells`, with each sum reduced to the increments that no mark has seen."""
+    if not marks:
+        return cells
+    names = {run[0] for run in marks} if len(marks) < len(cells) else {cell.name for cell in cells}
+    result: list[Cell] = []
+    at = 0
+    for name in sorted(names):
+        begin = bisect_left(cells, name, at, key=_name)
+        result += cells[at:begin]
+        at = begin
+        while at < len(cells) and cells[at].name == name:
+            cell = cells[at]
+            at += 1
+            amount = amount_in(cell.value)
+            mark = None if amount is None else marks.get(run_of(cell))
+            if amount is None or mark is None:
+                result.append(cell)
+            elif mark.counter < cell.counter:
+                rest = max(-FLOAT_MAX, min(amount_of(total([amount, -mark.amount])), FLOAT_MAX))
+                result.append(Cell(name, cell.actor, cell.counter, cell.time, Sum(run_of(cell)[2], rest)))
+    result += cells[at:]
+    return tuple(result)
+
+
+def marks_after(before: Cells, new: list[Mark], values: Cells, dot: Dot, time: int, since: int = 0) -> list[Cell]:
+    """The cells of marks after the event `dot`, in their order.
+
+    `before`: those that there were. `new`: what the event has seen. `values`: the cells of values after the event.
+    """
+    if not before and not new:
+        return []
+    oldest = time - (MARKS_KEPT_MS << LOGICAL_BITS)
+    kept: dict[bytes, Cell] = {}
+    for cell in before:
+        mark = cell.value
+        if isinstance(mark, Mark) and cell.time >= oldest:
+            _keep(kept, cell, mark, values, dot[0])
+            if not mark.reset and mark.time < since and _last_time(mark, values) >= since:
+                # The next checkpoint would replace this one, and bring expired increments back.
+                new = [*new, Mark(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True)]
+    for mark in new:
+        name = MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), mark.reset)
+        _keep(kept, Cell(name, dot[0], dot[1], time, mark), mark, values, dot[0])
+    return sorted(_latest_that_fit(list(kept.values())), key=_name)
+
+
+def with_marks(before: Cells, kept: Cells, seen: tuple[Mark, ...], dot: Dot, time: int) -> Cells:
+    """The cells after the put `dot`, which has `kept` some of those `before`. `seen`: the marks of its context."""
+    standing = set(kept)
+    new = [mark for mark in seen if mark.reset] + marks_for([cell for cell in before if cell not in standing])
+    # The put may replace an equal mark that this node does not hold, and for which the one here was dropped elsewhere.
+    carried = set(seen)
+    older = tuple([cell for cell in mark_cells(before) if cell.value not in carried])
+    marks = marks_after(older, new, kept, dot, time)
+    at = bisect_left(kept, MARK, key=_name)
+    return kept[:at] + tuple(marks) + kept[at:]
+
+
+def counter_marks(cells: Cells) -> tuple[Mark, ...]:
+    """The resets of a string's sums. A context that covers these marks replaces them, so it has to carry them."""
+    return tuple([mark for mark in marks_in(cells) if mark.reset and mark.name == COUNTER])
+
+
+def _keep(kept: dict[bytes, Cell], cell: Cell, mark: Mark, values: Cells, writer: Actor) -> None:
+    if mark.actor == writer and _last_time(mark, values) < 0:
+        return  # The writer's own run has ended, so no later total of it can turn up.
+    rival = kept[cell.name].value if cell.name in kept else None
+    if not isinstance(rival, Mark) or rival.counter < mark.counter:
+        kept[cell.name] = cell
+
+
+def _last_time(mark: Mark, values: Cells) -> int:
+    """The time of the last increment of the run; -1: the run is not among `values`."""
+    for cell in cells_of(values, mark.name):
+        if amount_in(cell.value) is not None and run_of(cell) == (mark.name, mark.actor, mark.run):
+            return cell.time
+    return -1
+
+
+def _latest_that_fit(cells: list[Cell]) -> list[Cell]:
+    cells.sort(key=_time, reverse=True)
+    size_bytes = 0
+    for count, cell in enumerate(cells):
+        size_bytes += _MARK_BYTES + (len(cell.value.name) if isinstance(cell.value, Mark) else 0)
+        if size_bytes > CELLS_BYTES_MAX:
+            return cells[:count]
+    return cells

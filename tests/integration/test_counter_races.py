@@ -1,0 +1,61 @@
+"""Increments on three real nodes race against resets and changes of the lifetime. The totals are exact."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
+
+import pytest
+import redis
+
+from tests.conftest import Cluster
+
+pytestmark = pytest.mark.integration
+INCREMENTS = 300
+"""Of each of six clients."""
+
+
+def connect(cluster: Cluster, node: int) -> redis.Redis:
+    host, port = cluster.address(node).rsplit(":", 1)
+    return redis.Redis(host, int(port), socket_timeout=30)
+
+
+def take_by_context(client: redis.Redis, key: str) -> bytes | None:
+    """Read the counter, and later replace what was read by 0."""
+    context, *_ = reply = client.execute_command("KV.GET", key)
+    client.execute_command("KV.PUT", key, 0, "CTX", context)
+    return reply[1][-1][0] if reply[1] else None
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_each_increment_is_taken_once(shared_cluster: Cluster, conflicts: str) -> None:
+    clients = [connect(shared_cluster, node) for node in (1, 2, 3)]
+    clients[0].execute_command("KV.BUCKET", f"races-{conflicts}", f"conflicts={conflicts}", "ttl=600")
+    key = f"races-{conflicts}:visits"
+    resets = [lambda client: client.getset(key, 0), lambda client: client.getdel(key)]
+    resets.append(resets[0] if conflicts == "none" else lambda client: take_by_context(client, key))
+
+    def count(client: redis.Redis) -> None:
+        for _ in range(INCREMENTS):
+            client.incr(key)
+
+    def change_lifetimes() -> None:
+        for client in cycle(clients):
+            client.expire(key, 300)
+            client.persist(key)
+            if all(future.done() for future in counting):
+                return
+
+    taken = []
+    with ThreadPoolExecutor(7) as pool:
+        counting = [pool.submit(count, client) for client in 2 * clients]
+        changing = pool.submit(change_lifetimes)
+        while not changing.done():
+            turn = len(taken)
+            taken.append(int(resets[turn % 3](clients[turn // 3 % 3]) or 0))
+    for future in (*counting, changing):
+        future.result()
+    assert sum(taken) + int(clients[2].get(key) or 0) == 6 * INCREMENTS
+    assert sum(map(bool, taken)) > 3, "the resets have raced with the increments"
+    for client in clients:
+        client.close()

@@ -1,0 +1,170 @@
+"""Resets, lifetimes and missed writes on a small cluster, through Redis commands."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import Session, command
+
+
+class Cluster(MembershipCluster):
+    """Four nodes. `first` coordinates the changes of `b:k`, and `second` is another of its replicas."""
+
+    def __init__(self, *properties: str) -> None:
+        super().__init__(4, anti_entropy=True)
+        self.world.run(3_000)
+        (self.first, self.second, _), (self.fallback,) = self.preference_list(b"k")
+        if properties:
+            self.call(self.first, "KV.BUCKET b " + " ".join(properties))
+            self.world.run(1_000)
+
+    def call(self, node: int, lines: str) -> Any:
+        """The reply to the last of the commands in `lines`, which share a connection."""
+        session = Session(server=RespServer(self.nodes[node], self.ports[node], self.ports[node]))
+        for line in lines.split("; "):
+            if line.startswith("wait"):
+                self.world.run(int(line.split()[1]))
+                continue
+            session.connection.data_received(command(*line.split()))
+            for _ in range(5_000):
+                self.world.run(1)
+                if replies := session.replies():
+                    break
+        return replies[0]
+
+    def part(self, *side: int) -> None:
+        self.world.run(50)
+        for one in side:
+            for other in set(self.nodes) - set(side):
+                self.cut(one, other)
+        self.world.run(10)
+
+    def on_both_sides(self, one: str, other: str) -> None:
+        """`second` gets the commands `one`, and then `first` gets `other` on the other side of a partition."""
+        self.part(self.first, self.fallback)
+        self.call(self.second, one)
+        self.call(self.first, other)
+        self.heal()
+        self.world.run(5_000)
+
+    def context(self) -> str:
+        return self.call(self.second, "KV.GET b:k")[0].decode()
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("reset", "total"),
+    [
+        ("GETSET b:k 100", b"101"),
+        ("GETDEL b:k", b"1"),
+        ("RENAME b:k b:{k}", b"1"),
+        ("KV.PUT b:k 100 TYPE application/json", b"101"),
+        ("KV.PUT b:k 100 CTX {context}", b"101"),
+        ("KV.DEL b:k CTX {context}", b"1"),
+        ("PEXPIRE b:k 5; wait 10", b"1"),
+        ("PEXPIRE b:k 5; wait 10; INCRBY b:k 20", b"21"),
+    ],
+)
+def test_a_reset_removes_only_the_increments_that_it_has_seen(conflicts: str, reset: str, total: bytes) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, "INCRBY b:k 5")
+    cluster.on_both_sides(reset.replace("{context}", cluster.context()), "INCR b:k")
+    assert cluster.call(cluster.second, "GET b:k") == total
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_put_with_a_context_leaves_the_increments_since_its_read(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, "INCRBY b:k 5")
+    for node in cluster.nodes:
+        context = cluster.context()
+        assert cluster.call(node, f"INCRBY b:k 2; KV.PUT b:k 100 CTX {context}; INCR b:k") == 103
+
+
+def test_a_put_resets_a_counter_that_its_coordinator_has_never_seen() -> None:
+    cluster = Cluster()
+    cluster.part(cluster.second)
+    cluster.call(cluster.first, "INCRBY b:k 5")
+    cluster.heal(introduced=True)
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.on_both_sides("KV.PUT b:k 100 TYPE application/json", "INCR b:k")
+    assert cluster.call(cluster.second, "GET b:k") == b"101"
+
+
+@pytest.mark.parametrize(
+    ("before", "extension", "after_expiry", "read", "expected"),
+    [
+        ("SET b:k 5 EX 2", "PERSIST b:k", "INCR b:k", "GET b:k", b"6"),
+        (
+            "INCRBY b:k 5; EXPIRE b:k 2",
+            "EXPIRE b:k 500",
+            "INCR b:k; EXPIRE b:k 1; wait 1100; INCR b:k",
+            "GET b:k",
+            b"7",
+        ),
+        ("INCRBY b:k 5; EXPIRE b:k 2", "INCR b:k", "INCR b:k", "GET b:k", b"1"),
+        ("SADD b:k a; EXPIRE b:k 2", "PERSIST b:k", "SADD b:k b; SREM b:k b", "SMEMBERS b:k", [b"a"]),
+        ("SADD b:k a; EXPIRE b:k 2", "PERSIST b:k", "SET b:k text", "GET b:k", b"text"),
+        ("SADD b:k a; EXPIRE b:k 2", "DEL b:k; SADD b:k c", "SADD b:k b", "SMEMBERS b:k", [b"b", b"c"]),
+        ("ZADD b:k 1 a; EXPIRE b:k 2", "ZINCRBY b:k 1 a", "ZINCRBY b:k 5 a", "ZSCORE b:k a", b"5"),
+    ],
+)
+def test_a_write_after_the_expiry_meets_what_the_other_side_did_before_it(
+    before: str, extension: str, after_expiry: str, read: str, expected: Any
+) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, before)
+    cluster.on_both_sides(extension + "; wait 3000", after_expiry)
+    assert cluster.call(cluster.second, read) == expected
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_the_ttl_of_a_bucket_counts_from_the_last_write_unless_the_key_has_its_own(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    node = cluster.first
+    assert cluster.call(node, "SET b:k 1; KV.BUCKET b ttl=10; wait 1000; TTL b:k") == -1
+    assert cluster.call(node, "INCR b:k; TTL b:k") == 10
+    assert cluster.call(node, "SET b:k 5; wait 8000; INCR b:k; wait 8000; GET b:k") == b"6"
+    assert cluster.call(node, "wait 3000; EXISTS b:k") == 0
+    assert cluster.call(node, "SET b:k 5 EX 100; INCR b:k; TTL b:k") == 100
+    assert cluster.call(node, "PERSIST b:k; INCR b:k; wait 11000; GET b:k") == b"7"
+
+
+def test_watch_sees_that_a_key_has_expired() -> None:
+    cluster = Cluster("conflicts=none")
+    assert cluster.call(cluster.second, "SET b:k 1 PX 200; WATCH b:k; wait 300; MULTI; SET b:k 2; EXEC") is None
+    assert cluster.call(cluster.second, "WATCH b:k; MULTI; SET b:k 2; EXEC") == [b"OK"]
+
+
+@pytest.mark.parametrize(
+    ("before", "missed", "line", "reply", "read", "expected"),
+    [
+        ("INCRBY b:k 5; EXPIRE b:k 99", "DEL b:k", "INCR b:k", 1, "TTL b:k", -1),
+        ("INCRBY b:k 5", "PEXPIRE b:k 1; wait 5", "INCR b:k", 1, "GET b:k", b"1"),
+        ("INCRBY b:k 5", "SET b:k text", "INCR b:k", "ERR", "GET b:k", b"text"),
+        ("INCRBY b:k 5", "DEL b:k; SADD b:k a", "INCR b:k", "WRONGTYPE", "SMEMBERS b:k", [b"a"]),
+        ("HSET b:k a 1", "SET b:k text", "HSET b:k b 2", "WRONGTYPE", "GET b:k", b"text"),
+        ("HSET b:k a 1", "HINCRBY b:k b 4", "HSET b:k b 2", 0, "HGET b:k b", b"2"),
+        ("ZADD b:k 1 a", "ZINCRBY b:k 8 a", "ZADD b:k GT CH 5 a", 0, "ZSCORE b:k a", b"9"),
+        ("SET b:k 1", "INCRBY b:k 8", "GETDEL b:k", b"9", "EXISTS b:k", 0),
+        ("SET b:k 1", "DEL b:k", "DEL b:k", 0, "EXISTS b:k", 0),
+    ],
+)
+def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not(
+    before: str, missed: str, line: str, reply: Any, read: str, expected: Any
+) -> None:
+    cluster = Cluster("strict=true")
+    cluster.call(cluster.first, before)
+    cluster.world.run(50)
+    cluster.muted.add(cluster.first)
+    cluster.part(cluster.first)
+    cluster.call(cluster.second, missed)
+    cluster.muted.clear()
+    cluster.heal(introduced=True)
+    answer = cluster.call(cluster.first, line)
+    assert str(answer).startswith(reply) if isinstance(reply, str) else answer == reply
+    assert cluster.call(cluster.second, read) == expected
