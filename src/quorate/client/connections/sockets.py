@@ -1,13 +1,13 @@
-"""Connections of the synchronous client: one request at a time on each, so nothing has to be kept apart by order.
+"""Connections of the synchronous client. Each carries one request at a time.
 
-A call may be interrupted anywhere, by a signal handler that raises, and a process may be forked while
-other threads are anywhere. So there are no locks here, and nothing is counted up and down:
-- a connection is either in the queue of idle ones or belongs to one call. It returns to the queue only after the whole
-  reply has come, so a late reply is never taken for the next one's. If the call is interrupted, it is closed;
-- how many sockets there are is how many objects exist.
+A signal handler may raise anywhere in a call, and the process may fork at any point of another thread. So there are no
+locks and no counters:
+- A connection is either in the idle queue or belongs to one call. It returns to the queue only after the whole reply
+  has arrived, so a late reply never reaches the next call. An interrupted call closes its connection.
+- The number of sockets is the number of live objects.
 
-`SocketNode` bounds the sockets of a node; a thread that finds none free waits. That does not count for the time limit
-of its call as long as the node answers others.
+`SocketNode` bounds the sockets of a node, and a thread waits if none is free. That wait does not count towards its
+call's time limit while the node answers other calls.
 """
 
 from __future__ import annotations

@@ -1,38 +1,35 @@
 """Routing: which node gets the next attempt.
 
-The client walks the same preference lists as the nodes do, so a request goes straight to a replica, which coordinates
-it (DeCandia et al., SOSP 2007, §6.4). Among the replicas the one with the lowest score wins, and
-score = (observed latency + present silence) × (requests in flight + `_BALANCE`): latency finds the slow node, the count
-of requests in flight keeps a herd from running after a figure that is one round trip old.
+The client walks the same preference lists as the nodes, so a request goes straight to a replica, which coordinates it
+(DeCandia et al., SOSP 2007, §6.4). The replica with the lowest score wins:
 
-Three separate judgements, because three different things go wrong:
-- a node that owes replies and says nothing is *silent*: latency is learned from replies, so that of a node that was
-  stopped would stay good until the first attempt is given up, 125 ms and hundreds of requests later. The silence is
-  part of the score for as long as it lasts, and gone with the first reply. All scores rise if all are silent, so a
-  cluster that is late as a whole, or a client that stood still itself, changes nothing. Only the asynchronous client
-  reports it: threads of the synchronous one, with one request each, would all have asked before it is known;
-- a node that refuses, drops or does not answer is *in doubt*: it gets no requests until a probe (PING, with backoff)
-  is answered. If nobody is free of doubt, the doubted are asked all the same;
-- a node that answers slowly, or only with errors, keeps its figure until the figure fades: an unused node's latency
-  halves about once a second, until it is worth one try. No fixed share of requests is spent on exploring, because
-  a share of 1% is a p99.
+    score = (observed latency + current silence) × (requests in flight + `_BALANCE`)
 
-Time limits follow the *distance* of a node, which is the least that any of its replies has taken: 150 ms of cable away,
-a node that answers after 300 ms is a fast one. If the distance is large (`FAR_MS`), two more things hold. The latency
-never fades below it, so no call has to find out that the node is still on another continent. And the other members of
-which such a node tells begin in doubt, so they are connected before a call needs them. Until then it goes to the node
-that is.
+Latency identifies a slow node. The requests in flight keep all calls from following a figure that is one round trip
+old. Three kinds of trouble are handled separately:
 
-Behind port forwarding (`docker -p`, `kubectl port-forward`, `ssh -L`) the addresses that members advertise cannot be
-reached from here, and a seed can. Every node answers for every key, so the seed that sent the ring becomes the
-*gateway*: it gets the requests as long as all members are in doubt. Members of whom only such a seed has told begin in
-doubt, so no call has to find out; where they can be reached, their first probe says so some milliseconds later. While a
-gateway is needed, one address at a time is probed, however many members there are. Rejected: an option to use the seeds
-only, which the user would have to find after the first error.
+- A node with unanswered requests is *silent*. Latency is learned from replies, so a stopped node would look fast until
+  the first attempt times out, 125 ms and hundreds of requests later. Silence counts until the next reply. If all nodes
+  are silent, or the client itself stalled, all scores rise together. Only the asynchronous client measures silence:
+  each thread of the synchronous one would have sent its request before it is known.
+- A node that refuses, drops or ignores a request is *in doubt*. It gets no requests until it answers a probe (PING,
+  with backoff), unless all nodes are in doubt.
+- A node that answers slowly, or only with errors, keeps its figure until that fades. An unused node's latency halves
+  about once a second, until it gets one request. Spending a fixed 1% of requests on exploring would set the p99.
 
-Invariants: departed members keep no entry; every walk is bounded by the number of members; there is no randomness.
-Another cluster's ring is never taken over, nor an older version. That a node belongs to the cluster is
-asked on every new connection (`handshake`).
+Time limits follow a node's *distance*, its fastest reply so far: at a distance of 150 ms, a reply after 300 ms is fast.
+Beyond `FAR_MS`, two more rules apply. The latency never fades below the distance, so no call has to rediscover it. And
+the members that such a node reports start in doubt, so they are connected before a call needs them.
+
+Behind port forwarding (`docker -p`, `kubectl port-forward`, `ssh -L`), a seed is reachable and the advertised addresses
+are not. Every node answers for every key, so the seed that sent the ring becomes the *gateway*: it gets the requests
+while all members are in doubt. Members known only from such a seed start in doubt, and their first probe clears the
+reachable ones within milliseconds. While a gateway is needed, only one address is probed at a time. Rejected: an option
+to use only the seeds, which users would have to find after the first error.
+
+Invariants: departed members keep no entry; every walk is bounded by the number of members; there is no randomness. The
+client never adopts another cluster's ring, or an older version. Every new connection checks its node's cluster
+(`connections.handshake`).
 """
 
 from __future__ import annotations

@@ -1,26 +1,26 @@
-"""How the nodes of one `--peers` list found a cluster, and never two.
+"""How the nodes of one `--peers` list found exactly one cluster.
 
-A node with an empty directory is a candidate. It asks all others on its list once a second, and answers them in turn.
-If one of them is a member of a cluster, the node asks to join that. Only when all others are candidates with the same
-list, the node with the first address of the sorted list founds the cluster, with all of them as members. The others
-find themselves in its ring when they ask next.
+A node with an empty directory is a candidate. It asks all others on its list once a second, and answers their requests.
+If one of them is a member of a cluster, the node asks to join that. Only if all others are candidates with the same
+list does the node with the lowest address found a cluster, with all of them as members. The others find themselves in
+its ring at their next request.
 
-A node that has become a member is never a candidate again, unless its disk is lost. So if all were candidates at one
-moment, no disk that is left holds a cluster of this list, and after that only the first node can make one. That moment
-is between two answers of each node under the same id: all first answers were there before any second one was asked for.
-Nor may a late answer of a member that is gone make one of them a member afterwards: whoever tells the first node that
-it is a candidate ignores what members answer to its earlier questions.
+A member never becomes a candidate again, unless it loses its disk. So if all nodes were candidates at one moment, no
+remaining disk holds a cluster of this list, and only the first node can create one. The founder proves that moment with
+two answers from each node under the same id: it has all first answers before it requests any second one. A late answer
+from a lost member must not make a candidate a member afterwards. So a node that has answered the first node as a
+candidate ignores members' answers to its earlier requests.
 
-What follows if a node stops at the worst moment:
+If a node fails:
 
-    before the founder has written the cluster   nothing has happened; it begins again
-    after that, before any other has learned it  the founder resumes its cluster, and the others find it
-    the founder's disk is lost before that       it founds another one; nothing was stored in the first
-    the founder's disk is lost after that        the others are members: it gets its identity back from them
-    another node's disk is lost                  the same
+    the founder, before it has written the cluster     nothing has happened, and it starts again
+    the founder, before another node has the cluster   it resumes its cluster, and the others find it
+    the founder's disk, before another node has it     it founds another; the first stored nothing
+    the founder's disk, after that                     the other members give it its identity back
+    another node's disk                                the same
 
-Rejected: electing a founder among those that are there (a part of the nodes could found a cluster of its own, and a
-node with a lost disk as well).
+Rejected: electing a founder among the nodes that are present. A subset of the nodes, or a node that lost its disk,
+could then found a second cluster.
 """
 
 from __future__ import annotations

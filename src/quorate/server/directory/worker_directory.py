@@ -1,11 +1,11 @@
-"""The data directory of a host with several workers: how many they are, and how they are called together.
+"""The data directory of a host with several workers, which records their number and their common name.
 
-    DIR/workers.json   written once, when the host is set up, before anything else
-    DIR/cluster.json   the cluster's founding file, if the host made its cluster
-    DIR/n4.1/          each worker's data directory, as that of any node
+    DIR/workers.json   written once, before anything else, when the host is set up
+    DIR/cluster.json   the cluster file, if the host founded its cluster
+    DIR/n4.1/          each worker's data directory, like that of any node
     DIR/lock           held by the process that runs them
 
-The number of workers is for good: each holds a part of the data, under an identity of its own.
+The number of workers is permanent, because each has its own identity and part of the data.
 """
 
 from __future__ import annotations
