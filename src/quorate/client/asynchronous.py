@@ -27,6 +27,9 @@ from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Ov
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.ring.ring import Ring
 
+_CONVERSION_POLL_S = 0.1
+_CONVERSION_POLLS_MAX = 6_000
+
 
 class Client:
     """A client of a cluster. Made by `connect`."""
@@ -331,8 +334,21 @@ class Bucket:
         """Change properties (`n=3, r=2, w=2, conflicts="lww", ttl=60, durability="fsync"`); gives them all.
 
         `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
+
+        A change of `conflicts` takes longer in a large bucket. The call waits until it is in force, for up to ten
+        minutes; after that the result has "becomes". Raises `Unavailable` if the change is taken back.
         """
-        return await _document(self._calls, commands.bucket_command(self._name, changes))
+        found = await _document(self._calls, commands.bucket_command(self._name, changes))
+        wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
+        for _ in range(_CONVERSION_POLLS_MAX if wanted else 0):
+            await asyncio.sleep(_CONVERSION_POLL_S)
+            found = await self.properties()
+            if found["conflicts"] == wanted:
+                await asyncio.sleep(_CONVERSION_POLL_S)  # The other nodes switch a moment later.
+                break
+            if "becomes" not in found:
+                raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
+        return found
 
 
 async def _document(calls: AsyncCalls, command: Command) -> dict[str, Any]:

@@ -8,24 +8,45 @@ stream, and the versions of one key.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import reduce
 
-from quorate.core.registers import joined
+from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.record import decode_record, encode_record
+from quorate.core.record_types import NO_BALLOT
+from quorate.core.registers import decode_register, joined
 
 StoredRecord = tuple[bytes, bytes]
 """(storage key, body)"""
 
 
-def merged_records(streams: Sequence[Iterable[StoredRecord]]) -> Iterator[StoredRecord]:
-    """All records of `streams`, each in the order of its keys, with one record for each key."""
+def merged_records(
+    streams: Sequence[Iterable[StoredRecord]], is_register: Callable[[bytes], bool] = lambda key: True
+) -> Iterator[StoredRecord]:
+    """All records of `streams`, each in the order of its keys, with one record for each key.
+
+    `is_register(storage key)`: false if its bucket is always writable, where a ballot must not displace a later write.
+    """
+
+    def join(key: bytes, bodies: list[bytes]) -> bytes:
+        return joined(bodies) if len(bodies) == 1 or is_register(key) else _synced(bodies)
+
     last_key = b""
     bodies: list[bytes] = []
     for key, body in heapq.merge(*streams):
         if key != last_key:
             if bodies:
-                yield last_key, joined(bodies)
+                yield last_key, join(last_key, bodies)
             last_key, bodies = key, [body]
         elif body != bodies[-1]:  # Equal bodies follow each other: pairs are in the order of keys, then bodies.
             bodies.append(body)
     if bodies:
-        yield last_key, joined(bodies)
+        yield last_key, join(last_key, bodies)
+
+
+def _synced(bodies: list[bytes]) -> bytes:
+    """The merge of all copies. Of those that date from a time as `conflicts=none`, only the highest ballot counts."""
+    copies = [decode_register(body) for body in bodies]
+    highest = max(copy.ballot for copy in copies)
+    counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]
+    return encode_record(reduce(sync, map(decode_record, counting)))

@@ -24,7 +24,7 @@ from quorate.core.ring.succession import UNDER_WAY
 
 PLANS_MAX = 20
 """How many changes by others a command waits for."""
-STAGED = ("n", "r", "w", "regions")
+STAGED = ("n", "r", "w", "regions", "conflicts")
 NOTES = {
     "lww": "Of keys that hold several siblings, only the one written last is kept.",
     "siblings": "Concurrent values are kept from now on. What lww dropped before stays dropped.",
@@ -71,7 +71,7 @@ def show_command(bucket: str | None, defaults: bool, node: str, password: str | 
 )
 @click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")
 @defaults_option
-@click.option("--no-wait", is_flag=True, help="Do not wait until data has moved for a new n, r or w.")
+@click.option("--no-wait", is_flag=True, help="Do not wait until data has moved for a new n, r, w or conflicts.")
 @node_options
 def set_command(
     arguments: tuple[str, ...], defaults: bool, no_wait: bool, node: str, password: str | None, as_json: bool
@@ -91,8 +91,9 @@ def set_command(
     regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
     NAME=default        follow the defaults again; with --defaults: the number of hosts
 
-    A new n, r or w takes effect once the replicas have the data, so no read misses an acknowledged write. The command
-    waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
+    A new n, r, w or conflicts takes effect once the replicas have the data, so no read misses an acknowledged write.
+    The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
+    Changing conflicts of a bucket that holds data needs every member.
     """
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:
@@ -113,8 +114,10 @@ def set_command(
         and not no_wait
         and any(document.get(name, ALL_REGIONS) != wanted[name] for name in STAGED if name in wanted)
     ):
-        click.echo("the change was taken back, by this or another operator", err=True)
+        click.echo("the change was taken back, by an operator or because a member did not answer", err=True)
         return ERROR
+    if "becomes" in document:
+        return OK
     for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
         click.echo(note, err=True)
     return OK
@@ -155,8 +158,6 @@ def _print(document: dict[str, Any]) -> None:
     click.echo("\n".join(property_texts(document)))
     if "becomes" in document:
         becomes = quorum_text(document["becomes"])
-        if "conflicts" in document["becomes"]:
-            becomes += f" conflicts={document['becomes']['conflicts']}"
         click.echo(f"becomes {becomes} when data has moved; `quorate transfers` shows its progress", err=True)
 
 

@@ -36,8 +36,8 @@ def bucket_text(change: dict[str, Any]) -> str:
 
 
 def quorum_text(quorum: dict[str, Any]) -> str:
-    """ "n=3 r=2 w=2", and the bucket's regions if the document lists them."""
-    return " ".join(f"{name}={quorum[name]}" for name in ("n", "r", "w", "regions") if name in quorum)
+    """ "n=3 r=2 w=2", and the bucket's regions and conflicts if the document lists them."""
+    return " ".join(f"{name}={quorum[name]}" for name in ("n", "r", "w", "regions", "conflicts") if name in quorum)
 
 
 def plan_text(document: dict[str, Any]) -> str:

@@ -44,9 +44,11 @@ from quorate.core.limits import (
     SWEEP_INTERVAL_MIN_MS,
     SWEEP_PAUSE_MS,
 )
-from quorate.core.messages import HoldsAsk, Message, Status, Write
+from quorate.core.messages import HoldsAsk, Message, Read, Status, Write
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.record_types import NO_BALLOT
+from quorate.core.registers import decode_register
 from quorate.core.tombstone_collection import collectable
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
@@ -356,12 +358,28 @@ class Sweep:
         if placement.stores or stored is None or stored[0] != digest:
             return False
         body, version = stored[2], self._view.version
+        if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
+            # This node may have missed the change of `conflicts`. Merged into another copy, a lost proposal would win.
+            found = await answers(
+                self._peers, homes, lambda id: Read(id, COLLECT_TIMEOUT_MS, version, key, False), COLLECT_TIMEOUT_MS
+            )
+            if any(reply.status == Status.OK for reply in found.values()):
+                return True
+            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(homes):
+                return False
 
         def question(number: int) -> Message:
             return Write(number, COLLECT_TIMEOUT_MS, version, key, body, bucket.flags)
 
         replies = await answers(self._peers, homes, question, COLLECT_TIMEOUT_MS)
         return all(home in replies and replies[home].status == Status.OK for home in homes)
+
+
+def _has_ballot(body: bytes) -> bool:
+    try:
+        return decode_register(body).ballot != NO_BALLOT
+    except msgspec.DecodeError:
+        return False
 
 
 def _ignore(argument: object, durable: bool) -> None:

@@ -200,18 +200,25 @@ async def known_everywhere(ports: Ports, view: ClusterView, peers: Peers, versio
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
-    """Whose n, r and w the plan under way changes, as documents: the defaults (null) first, then the buckets that do
+    """The buckets that the plan under way changes, as documents: the defaults (null) first, then the buckets that do
     not just follow them."""
-    quorums = metadata.quorums()
+    quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
+    converted = None if former is None else former.converts
+
+    def mode(table: BucketTable | None, name: bytes) -> dict[str, str]:
+        return {"conflicts": table.properties(name).conflicts} if table is not None and name == converted else {}
+
+    if isinstance(converted, bytes):
+        quorums.setdefault(converted, followed)
     found = [
         {
             "bucket": None if name == DEFAULTS else name.decode(errors="backslashreplace"),
-            "before": _quorum(quorum.before, quorum, regions),
-            "after": _quorum(quorum, quorum.before, regions),
+            "before": _quorum(quorum.before, quorum, regions) | mode(former, name),
+            "after": _quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
         }
         for name, quorum in quorums.items()
-        if quorum.former is not None and (name == DEFAULTS or quorum != followed)
+        if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
     ]
     return found[:CHANGES_SHOWN_MAX]
 

@@ -52,14 +52,19 @@ class BackupReader:
         self.damaged = 0
         """Copies of records that could not be read. Other parts have theirs."""
         self._bucket = bucket
+        self._newest = backup.newest.cluster().read_table()
         self._tables = [part.cluster().read_table() for part in backup.parts.values()]
         self._snapshots = [Snapshot(backup.path / folder_of(node) / STORE_NAME) for node in backup.parts]
 
     def records(self) -> Iterator[StoredRecord]:
         """(storage key, body) of each key, in order."""
         resolves = cache(self._resolves)
-        for key, body in merged_records([stream for one in self._snapshots for stream in self._streams(one)]):
+        streams = [stream for snapshot in self._snapshots for stream in self._streams(snapshot)]
+        for key, body in merged_records(streams, self._is_register):
             yield key, _resolved(body) if resolves(split_storage_key(key)[1]) else body
+
+    def _is_register(self, key: bytes) -> bool:
+        return self._newest.properties(split_storage_key(key)[1]).serialised
 
     def _resolves(self, bucket: bytes) -> bool:
         """True if the bucket showed only the last write. Its losers must not return as siblings."""
@@ -71,18 +76,18 @@ class BackupReader:
 
     def _streams(self, snapshot: Snapshot) -> list[Iterator[StoredRecord]]:
         streams = [self._whole(snapshot, Space.DATA, b"", lambda key, stored: (key, unpack(key, stored)[2]))]
-        home = b"\0\0"
-        while (first := next(snapshot.scan(Space.HINTS, home, _END), None)) is not None:
-            home = first[0][:2]
+        replica = b"\0\0"
+        while (first := next(snapshot.scan(Space.HINTS, replica, _END), None)) is not None:
+            replica = first[0][:2]
             streams.append(
                 self._whole(
                     snapshot,
                     Space.HINTS,
-                    home,
+                    replica,
                     lambda key, stored: (split_hint_key(key)[1], unpack_hint(key, stored).body),
                 )
             )
-            home = prefix_end(home)
+            replica = prefix_end(replica)
         return streams
 
     def _whole(

@@ -12,6 +12,8 @@ import pytest
 from quorate.core.buckets import DEFAULTS
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
+from quorate.core.hints import unpack_hint
+from quorate.core.merged_records import merged_records
 from quorate.core.messages import HoldsAsk, Message
 from quorate.core.ring.transition import Stage
 from quorate.core.store import Admin, Failure, GetResult, PutRequest, PutResult, RestoredRecord
@@ -101,6 +103,23 @@ def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> N
     record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore([record], reply)), Admin)
     assert cluster.values(2, b"k") == [b"new"]
+
+
+def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot() -> None:
+    cluster = started(5, "none")
+    replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.put(replicas[0], b"k", changes=add(1))
+    cluster.convert("siblings")
+    cluster.isolate(*fallbacks)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
+    hints = cluster.nodes[fallbacks[0]].storage.hints
+    bodies = [body for body in cluster.bodies(b"k") if body]
+    bodies += [unpack_hint(*pair).body for member in hints.by_home for pair in hints.page(member, b"", 9)]
+    [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
+    target = started()
+    assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)
+    assert target.shown(2, b"k") == b"101"
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
@@ -223,6 +242,30 @@ def test_a_change_includes_what_another_region_has_not_received_yet(before: str,
     assert {cluster.shown(node, b"k") for node in cluster.nodes} == {b"%d" % (1 + sum(done))}
 
 
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("rewritten", [False, True])
+def test_a_member_that_was_forced_out_does_not_bring_back_a_lost_proposal(conflicts: str, rewritten: bool) -> None:
+    cluster = started(5, "none")
+    first, second, third = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    cluster.muted = {second, third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(first)
+    cluster.muted = set()
+    cluster.world.run(2_000)
+    assert isinstance(cluster.delete(second, b"k", None), PutResult)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[second].force([f"n{first}"], reply)), Admin)
+    cluster.until_steady()
+    cluster.convert(conflicts)
+    if rewritten:
+        cluster.put(second, b"k", changes=add(5))
+    cluster.come_back(first)
+    cluster.run_until(lambda: first in cluster.ended, "it hands over what it holds")
+    assert cluster.shown(second, b"k") == (b"5" if rewritten else None)
+
+
 class Writer:
     """A client that writes one key again and again, and knows what the key may hold."""
 
@@ -273,7 +316,8 @@ class Writer:
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_repeated_changes_under_writes_and_faults(seed: int) -> None:
     rng = random.Random(seed)
-    cluster = Cluster(rng.choice([3, 5]), partitions=8, anti_entropy=rng.random() < 0.5)
+    size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
+    cluster = Cluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
     cluster.world.run(3_000)
     bucket = rng.choice([b"b", DEFAULTS])
     cluster.value_beside_tombstone(b"quiet")
@@ -320,7 +364,9 @@ def check_in_every_mode(cluster: Cluster, rng: random.Random, bucket: bytes, wri
     cluster.until_steady()
     for mode in rng.sample(MODES, 3) * 2:
         changes = mode != cluster.mode(1)
-        cluster.convert(mode, bucket)
+        assert isinstance(cluster.change(1, mode, bucket), Admin)
+        cluster.until_steady()
+        assert cluster.mode(1) == mode
         for writer in writers if changes else ():
             shown = cluster.shown(rng.choice(cluster.running()), writer.key)
             writer.check(shown)
