@@ -10,6 +10,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.messages import HintedRead, Read
+from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, GetResult, KeysPage, KeysRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
@@ -66,9 +67,7 @@ def test_not_found_takes_r_home_replicas(down: int) -> None:
 def test_a_delete_that_only_fallbacks_know_proves_nothing() -> None:
     """Its coordinator may not have seen the value that it was to delete."""
     cluster, _, fallbacks = with_homes_down(3)
-    read = cluster.put(fallbacks[0], KEY, b"new", w=3)
-    assert isinstance(read, PutResult)
-    assert isinstance(cluster.delete(fallbacks[0], KEY, read.context), PutResult)
+    assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
     for number in fallbacks:
         assert is_unavailable(cluster.get(number, KEY, r=1))
         assert is_unavailable(cluster.get(number, KEY, r=3))

@@ -21,6 +21,7 @@ ENDED: Final = (
     "a write with this operation id was done, and has been replaced or deleted since: give each write an operation id "
     "of its own"
 )
+FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 
 def done_before(record: Record, request: PutRequest) -> Sibling | None:

@@ -8,8 +8,8 @@ Expiry is an event as well: the first request that finds the value expired delet
 more, and a node whose clock is behind cannot bring the value back.
 
 A repeated write is recognised as long as the register remembers its operation, whatever was written since. So it is
-done once, and answered as done although its condition is not met any more. After more writes than that, one that was
-made for a context is answered as unknown, and any other is judged anew.
+done once, and answered as done although its condition is not met any more. The proposer keeps older repeats away
+(`node.storage.recent_operations`).
 
 A refusal of a repeated write is stored as well: an earlier attempt may still be on its way, and the condition be met
 when it arrives.
@@ -18,7 +18,6 @@ when it arrives.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -30,7 +29,6 @@ from quorate.core.causality.dotted_version_vectors import (
     kind_of,
     update,
 )
-from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import (
     ALWAYS,
@@ -50,8 +48,6 @@ from quorate.core.ports import Clock
 from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.core.registers import operations_of, refused_by, shortened
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult, got
-
-_FORGOTTEN: Final = "an earlier attempt may have been done, and there were too many writes since to tell; read the key"
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
@@ -123,12 +119,6 @@ class RegisterValue:
             if done is None and not request.repeated:
                 raise CallerError(ENDED)
             return PutResult(_outdated(context_of(record, self._name)), len(record.siblings))
-        full = len(self.operations) == REGISTER_OPERATIONS_MAX
-        if full and request.repeated and request.condition == IF_UNCHANGED and request.context is not None:
-            seen = request.context.clock
-            writes = [end_of_block(count) - end_of_block(seen.get(actor, 0)) for actor, count in record.clock.items()]
-            if sum(writes) // BLOCK > REGISTER_OPERATIONS_MAX:
-                return Failure("unknown", _FORGOTTEN)
         return None
 
     def _put(self, request: PutRequest) -> PutResult:

@@ -37,6 +37,12 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """0: the default of `limits.REQUEST_TIMEOUT_DEFAULT_MS`."""
 
 
+AGE_MAX_MS: Final = 1 << 40
+AGE_UNKNOWN: Final = -1
+FIRST_ATTEMPT: Final = -2
+"""The age of a write that is marked as repeated because repeats may follow much later."""
+
+
 class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A put, or with `delete` the write of a tombstone."""
 
@@ -76,6 +82,9 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         if not ttl_ms:
             return LIFETIME_CHANGED, 0
         return (BY_BUCKET if level > 1 else VALUE), now_ms + bucket_ttl_ms
+
+    age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
+    """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -59,7 +59,7 @@ def test_what_leaves_late_is_dated_when_it_leaves(repeated: bool) -> None:
         assert ping == b"1\r\n$4\r\nPING\r\n"
         limit, date = left.split()[-1].split(b"@")
         assert int(limit) == 90
-        assert int(date.removesuffix(b":2")) >= int(now)
+        assert int(date.partition(b":")[0]) >= int(now)
         connection.expire(now + 99.0)
         assert not any(answer.done() for answer in answers)
 

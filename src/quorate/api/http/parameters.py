@@ -36,6 +36,7 @@ from quorate.core.limits import (
 )
 from quorate.core.local_control import ACTIONS
 from quorate.core.record import Context
+from quorate.core.store import AGE_MAX_MS
 from quorate.data.types.cells import check_cell_name
 
 Place = Literal["path", "query", "header"]
@@ -260,6 +261,12 @@ OPERATION = Parameter(
     "A unique id for this write. Requests with the same id count as one write.",
     {"type": "string", "minLength": 1, "maxLength": OPERATION_ID_BYTES_MAX},
     partial(operation_id, name="Quorate-Operation"),
+)  # fmt: skip
+RETRY_AGE = Parameter(
+    "Quorate-Retry-Age", "header",
+    "Marks a retry of the write with this `Quorate-Operation`: the milliseconds since its first attempt was sent.",
+    {"type": "integer", "minimum": 0, "maximum": AGE_MAX_MS},
+    integer_option("Quorate-Retry-Age", 0, AGE_MAX_MS),
 )  # fmt: skip
 IF_MATCH = Parameter(
     "If-Match", "header",

@@ -93,7 +93,8 @@ _GET = (*_VALUE, Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS), _A
 _WRITE = (_DONE, _UNMET, _TOO_LARGE, _ENCODED, _UNAVAILABLE, _UNKNOWN)
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
 _CELL_PATH = f"{_KEY_PATH}/cells/{{cell}}"
-_WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, p.OPERATION, p.IF_MATCH, p.IF_ABSENT_ONLY)
+_RETRIES = (p.OPERATION, p.RETRY_AGE)
+_WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, p.IF_MATCH, p.IF_ABSENT_ONLY)
 
 VALUES = (
     Route(
@@ -107,7 +108,7 @@ VALUES = (
     ),
     Route(
         "DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, _WRITE,
-        (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, p.OPERATION, p.IF_MATCH, p.IF_ABSENT_ONLY),
+        (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, *_RETRIES, p.IF_MATCH, p.IF_ABSENT_ONLY),
         group="values",
     ),
 )  # fmt: skip

@@ -12,6 +12,7 @@ have been put within its one second; If-None-Match does it.
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
@@ -52,6 +53,8 @@ async def delete_value(call: Call) -> web.StreamResponse:
 
 
 async def _put(call: Call, request: PutRequest) -> web.StreamResponse:
+    if request.operation and "Quorate-Retry-Age" in call.options:
+        request = replace(request, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
     result = await call.perform(lambda session: session.put(request))
     if not result.done and result.before is not None:
         return await unmet(call, result.before)

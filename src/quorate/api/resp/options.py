@@ -7,18 +7,24 @@ from typing import Any, Final
 
 from quorate.api.arguments import Convert, integer, integer_option
 from quorate.core.errors import CallerError
-from quorate.core.limits import COMMAND_ARGUMENTS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.core.limits import (
+    ATTEMPT_FIRST,
+    ATTEMPT_MAX,
+    ATTEMPT_STEP_MS,
+    COMMAND_ARGUMENTS_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+)
 from quorate.core.numbers import number_of
+from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 from quorate.data.key_patterns import KeyPattern
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15
 
-TimeLimit = tuple[int, int, bool]
-"""(milliseconds, the client's clock when it sent the command, is this another attempt at it?)"""
+TimeLimit = tuple[int, int, int | None]
+"""(milliseconds, the client's clock when it sent the command, the age of a repeat or else None)"""
 NOT_SAID: Final = -1
-NO_LIMIT: Final = (0, NOT_SAID, False)
-ATTEMPTS_MAX: Final = 10**6
+NO_LIMIT: Final = (0, NOT_SAID, None)
 
 
 def flag(_: bytes) -> bool:
@@ -48,10 +54,19 @@ def time_limit(text: bytes) -> TimeLimit:
     limit_ms, dated, sent = text.partition(b"@")
     limit = integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
     if not dated:
-        return limit, NOT_SAID, False
+        return limit, NOT_SAID, None
     clock_ms, counted, attempt = sent.partition(b":")
-    repeated = bool(counted) and integer(attempt, "the attempt in TIMEOUT", 1, ATTEMPTS_MAX) > 1
-    return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), repeated
+    age_ms = _age_ms(integer(attempt, "the attempt in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
+    return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
+
+
+def _age_ms(attempt: int) -> int | None:
+    """The `PutRequest.age_ms` that an attempt number stands for; None: it is no repeat."""
+    if attempt < ATTEMPT_FIRST:
+        return AGE_UNKNOWN if attempt > 1 else None
+    if attempt == ATTEMPT_FIRST:
+        return FIRST_ATTEMPT
+    return (attempt - ATTEMPT_FIRST) * ATTEMPT_STEP_MS if attempt < ATTEMPT_MAX else AGE_MAX_MS
 
 
 def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert]) -> dict[bytes, Any]:

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 import hiredis
 
+from quorate.core.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
+
 Reply = Any
 """bytes, int, list, None, `hiredis.ReplyError`, or an `AttemptFailure` made by the client itself."""
 
@@ -91,6 +93,7 @@ class Command:
         "also",
         "dated",
         "expects",
+        "first_sent_ms",
         "head",
         "may_be_done",
         "repeated",
@@ -123,6 +126,8 @@ class Command:
         """The class of another good reply, if there is one."""
         self.may_be_done = False
         """True for a write with an attempt whose outcome is unknown."""
+        self.first_sent_ms = 0.0
+        """When the first such attempt was sent."""
         self.repeated = False
         """Another command may have sent the same write before, or may send it later."""
         self.waited_ms = 0.0
@@ -139,8 +144,14 @@ class Command:
         """The bytes to send now for an attempt that is given up after `attempt_ms`, of which the way there and back
         takes `distance_ms`."""
         if self.dated:
-            limit = _REPEATED_LIMIT if self.may_be_done or self.repeated else _DATED_LIMIT
-            return self.head + limit % (limit_ms(attempt_ms - distance_ms), now_ms)
+            limit = limit_ms(attempt_ms - distance_ms)
+            if self.may_be_done:
+                steps = int(max(0.0, now_ms - self.first_sent_ms)) // ATTEMPT_STEP_MS + 1
+                return self.head + _REPEATED_LIMIT % (limit, now_ms, min(ATTEMPT_FIRST + steps, ATTEMPT_MAX))
+            self.first_sent_ms = now_ms
+            if self.repeated:
+                return self.head + _REPEATED_LIMIT % (limit, now_ms, ATTEMPT_FIRST)
+            return self.head + _DATED_LIMIT % (limit, now_ms)
         return self.head + time_limit(attempt_ms - distance_ms) if self.timed else self.head
 
     def accepts(self, reply: Reply) -> bool:
@@ -161,9 +172,9 @@ def option(name: bytes, value: bytes) -> bytes:
 
 _DATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$18\r\n%05d@%012d\r\n"
 """As `time_limit`, with the client's clock."""
-_REPEATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$20\r\n%05d@%012d:2\r\n"
-"""Of an attempt that is not the first."""
-_DATE: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::2)?\r\n\Z")
+_REPEATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$26\r\n%05d@%012d:%07d\r\n"
+"""Of a write that is repeated, or may be: the attempt number gives its age."""
+_DATE: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::(\d{7}))?\r\n\Z")
 _DATE_BYTES_MAX: Final = 64
 _TIME_LIMITS_KEPT_MAX: Final = 4_096
 _time_limits: Final[dict[int, bytes]] = {}
@@ -172,7 +183,15 @@ _time_limits: Final[dict[int, bytes]] = {}
 def sent_at(payload: bytes, now_ms: float) -> bytes:
     """The same payload, sent at another time than it was made for."""
     found = _DATE.search(payload, max(0, len(payload) - _DATE_BYTES_MAX))
-    return b"%b%012d%b" % (payload[: found.start(1)], now_ms, payload[found.end(1) :]) if found else payload
+    if found is None:
+        return payload
+    head = payload[: found.start(1)]
+    if found[2] is None:
+        return b"%b%012d\r\n" % (head, now_ms)
+    attempt = int(found[2])
+    if attempt > ATTEMPT_FIRST:  # The repeat has become older.
+        attempt = min(attempt + max(0, int(now_ms) - int(found[1])) // ATTEMPT_STEP_MS + 1, ATTEMPT_MAX)
+    return b"%b%012d:%07d\r\n" % (head, now_ms, attempt)
 
 
 def limit_ms(attempt_ms: float) -> int:

@@ -86,6 +86,7 @@ class Acceptor:
             self._commits.wait(synced, self._on_durable, reply)
         else:
             marker = marker_after(held, register.clock)
+            self._registers.note_operations(key, held, register)
             self._registers.write(key, message.body, register.ballot, held, marker, synced, self._on_durable, reply)
 
     def _held_for(self, member: int, message: RegisterAsk | RegisterAccept, age_ms: float) -> Held | None:

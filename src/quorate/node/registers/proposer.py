@@ -17,12 +17,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from msgspec.structs import replace
+
 from quorate.core.causality.actor import make_actor
+from quorate.core.causality.dotted_version_vectors import has_ended
 from quorate.core.causality.version_vectors import covers
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.limits import RECORD_BYTES_MAX
 from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
+from quorate.core.operations import FORGOTTEN
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
@@ -46,6 +50,10 @@ _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use
 
 def _ignore(argument: Any, durable: bool) -> None:
     pass
+
+
+def _is_deleted(value: RegisterValue, request: PutRequest) -> bool:
+    return value.record is not None and has_ended(value.record, request.operation)
 
 
 class RegisterOperation:
@@ -315,11 +323,13 @@ class RegisterOperation:
 
     def _propose(self, base: Record | None, decided: bool) -> None:
         """Apply the requests to `base`. `decided`: a majority has it, so it may be shown."""
+        if base is not None and base is not self._held.register:
+            self._registers.note_operations(self._key, self._held, base)
         value, events = self._value_of(base)
         known = {} if base is None else base.clock
         done = [results for dot, results in self._proposed if covers(known, *dot)]
         try:
-            self._results = done[0] if done else [value.apply(one.request) for one in self._requests]
+            self._results = done[0] if done else [self._apply(value, one) for one in self._requests]
         except Overloaded as error:
             self._fail("overloaded", str(error))
             return
@@ -346,6 +356,22 @@ class RegisterOperation:
             self._retry_later()
         else:
             self._accept(ballot, body, value.dot, events.marker)
+
+    def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result:
+        """Apply one request, unless it repeats a write that the register may have forgotten."""
+        request, coordinator, key = one.request, self._coordinator, self._key
+        if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
+            return value.apply(request)
+        recent, listed = coordinator.storage.records.recent, value.operations
+        waited_ms = coordinator.waited_ms(request, int(one.ends_ms - coordinator.ports.clock.monotonic_ms()))
+        if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
+            return Failure("unknown", FORGOTTEN)
+        if request.operation in listed and recent.has_proposed(key, request) and not _is_deleted(value, request):
+            request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
+        result = value.apply(request)
+        if value.record is not None:
+            recent.note_register(key, listed, value.record, value.operations)
+        return result
 
     def _is_overtaken(self, ballot: Ballot) -> bool:
         """Has another proposer been faster, as far as this node knows?"""

@@ -8,6 +8,7 @@ anything is done: bad arguments, too much in flight, too few nodes within reach.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from quorate.core.buckets import needs_serialised
@@ -19,8 +20,9 @@ from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_ke
 from quorate.core.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS, SLOTS
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
 from quorate.core.record import Context, Record, decode_record, encode_record
+from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
-from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -29,6 +31,7 @@ from quorate.node.ports import Ports
 from quorate.node.registers.lifetimes import RegisterLifetime
 from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
+from quorate.node.serving import repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
@@ -212,12 +215,14 @@ class Coordinator:
 
         self._forward(placement, request, timeout_ms, reply, remaining_ms, coordinate, True)
 
-    def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
+    def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
         """Coordinate or forward a put or delete. `remaining_ms` is set (above 0) if another node forwarded it.
 
         Changes of cells go to the first replica that can be used, which does those of one key together, one after the
         other. Two coordinators would each need a second round for nearly every change. A DEL of something else is often
         one of many, and is done here.
+
+        `caught_up`: it is a repeat, and this node has read the other replicas for it (`repeats`).
         """
         bucket = self.view.bucket(request.bucket)
         w = request.w or bucket.w
@@ -250,7 +255,7 @@ class Coordinator:
                 and self._holds_no_cells(partition, request)
             )
         if placement.coordinates and not self.fence.reason and not elsewhere:
-            self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms)
+            self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
 
@@ -327,10 +332,21 @@ class Coordinator:
         w: int,
         timeout_ms: int,
         first: FirstRound | None = None,
+        caught_up: bool = False,
     ) -> None:
         key = storage_key(partition, request.bucket, request.key)
+        unseen_removal = self.is_unseen_removal(request, key) if request.delete or request.changes else False
+        if unseen_removal and not (placement.coordinates and any(map(self.peers.usable, placement.others))):
+            reply(self.lacks_replica(placement))
+            return
         if request.changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
+            return
+        operation_id = request.operation
+        is_repeat = operation_id and request.repeated and request.age_ms != FIRST_ATTEMPT
+        if is_repeat and placement.coordinates and not caught_up:
+            then = partial(self._put_caught_up, request, reply)
+            repeats.catch_up(self, bucket, placement, key, timeout_ms, reply, then)
             return
         strict = bucket.is_strict(placement) or request.strict
         plan = self.plan(bucket, placement, w, strict)
@@ -348,7 +364,11 @@ class Coordinator:
             ):
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
-            result, body, marker, previous_digest, replaces_all = self.storage.new_versions.coordinate(
+            earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if operation_id else None
+            if isinstance(earlier, Failure):
+                reply(self.load.put_failed(earlier))
+                return
+            result, body, marker, previous_digest, replaces_all = earlier or self.storage.new_versions.coordinate(
                 key, found, request, bucket.ttl_ms, bucket.last_write_wins, first
             )
             if len(body) > RECORD_BYTES_MAX and first is None:
@@ -367,7 +387,30 @@ class Coordinator:
         if replaces_all:
             operation.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
             operation.uncertain_copies = int(self.filling.may_lack_writes(key))
+            operation.needs_replica = unseen_removal
+        if operation_id and not home:
+            self.storage.records.recent.note(key, operation_id, request.value, request.delete)
         self.store_and_send(operation, home, marker, found[2])
+
+    def _put_caught_up(self, request: PutRequest, reply: PutReply, left_ms: int) -> None:
+        self.put(request, reply, left_ms, True)
+
+    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
+        """How much of the time limit of `request` has passed."""
+        return max(0, self._timeout_ms(request.timeout_ms, len(request.value)) - left_ms)
+
+    def is_unseen_removal(self, request: PutRequest, key: bytes) -> bool:
+        """True if `request` needs a replica (`core.removals`), and this node has no complete copy of its key."""
+        bucket, partition = self.view.bucket(request.bucket), key[0] << 8 | key[1]
+        placement = bucket.placements[partition]
+        if bucket.serialised or (placement.coordinates and not self.filling.holds_back(partition, bucket.scheme)):
+            return False
+        non_replicas = [number for number in self.view.names if number not in placement.keepers]
+        return needs_replica(request, bucket.last_write_wins, non_replicas)
+
+    def lacks_replica(self, placement: Placement) -> Failure:
+        """The refusal of a removal that no replica would see."""
+        return self.load.put_failed(self.peers.failure("unavailable", NEEDS_REPLICA, list(placement.others)))
 
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
         """Which nodes store a write that this one coordinates, or why there are too few."""

@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -169,8 +169,10 @@ class ForwardOperation:
     def _in_doubt(self) -> None:
         """The target may be doing it, or have done it: whoever does it from now on repeats it."""
         self.may_have_arrived = True
-        if isinstance(self.request, PutRequest):
-            self.request = msgspec.structs.replace(self.request, repeated=True)
+        request = self.request
+        if isinstance(request, PutRequest):
+            age_ms = request.age_ms if request.repeated and request.age_ms != FIRST_ATTEMPT else 0
+            self.request = msgspec.structs.replace(request, repeated=True, age_ms=age_ms)
 
     def _remaining_ms(self) -> float:
         return self.timeout_ms - (self.coordinator.ports.clock.monotonic_ms() - self.started_ms)
@@ -240,6 +242,8 @@ class ForwardOperation:
         if isinstance(request, GetRequest):
             coordinator.get(request, reply)
         else:
+            if request.age_ms >= 0:
+                request = msgspec.structs.replace(request, age_ms=request.age_ms + self.timeout_ms - left_ms)
             coordinator.put(request, reply)
 
     def _or_unknown(self, result: Any) -> None:

@@ -74,6 +74,9 @@ class LifetimeOperation:
         if self._request.strings_only and result.collection is not None:
             self._reply(LifetimeResult([], result.collection))
             return
+        if self._request.expiry_ms and not self._cells_done and all(one in get.unknowing for one in get.answers):
+            self._reply(coordinator.lacks_replica(placement))
+            return
         if not get.merged or coordinator.view.version != get.version:
             # The ring has moved on: what was read under the older one says where nothing belongs any more.
             if self._left_ms() > 1:

@@ -73,6 +73,7 @@ class PutOperation(PutTally):
         "hinted",
         "id",
         "key",
+        "needs_replica",
         "on_contested",
         "outcomes",
         "own_home",
@@ -129,6 +130,8 @@ class PutOperation(PutTally):
         """Does the second round, if that is another one than of puts."""
         self.uncertain_copies = 0
         """Of those that hold the record, how many may lack what it was to replace."""
+        self.needs_replica = False
+        """It is a removal, and no replica with a complete copy has stored it yet (`core.removals`)."""
         self.waits = False
         """W nodes hold the record, and it waits for those who know what it was to replace, or for other regions."""
         # Regions that have to confirm it before it is acknowledged, and those of them that get it later.
@@ -228,6 +231,8 @@ class PutOperation(PutTally):
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status
+        if self.needs_replica and status in (_OK, _CONTESTED) and member in self.placement.replicas:
+            self.needs_replica = False
         if status == _OK:
             self._act_on(self._held_by(member, self._home_of(member)))
             return
@@ -361,7 +366,7 @@ class PutOperation(PutTally):
 
         While a plan changes who keeps the key, newcomers acknowledge as well, who cannot know.
         """
-        if self.far_awaited or self.far_missing:
+        if self.far_awaited or self.far_missing or self.needs_replica:
             return False
         if not self.uncertain_copies or not self.strict:
             return True
@@ -433,7 +438,7 @@ class PutOperation(PutTally):
             own_home,
         )
         again.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS | FLAG_CHANGES_CELLS)
-        again.uncertain_copies = self.uncertain_copies
+        again.uncertain_copies, again.needs_replica = self.uncertain_copies, self.needs_replica
         again.contested, again.on_contested = self.contested, self.on_contested
         again.on_written(True)
         if self.committed is None:

@@ -30,6 +30,7 @@ from quorate.core.quorum.second_round import told
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
+from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache, Stored
 from quorate.node.storage.trees import Trees
 
@@ -44,7 +45,7 @@ CommitCallback = Callable[[Any, bool], None]
 class RecordStore:
     """Records by storage key, through the commit queue."""
 
-    __slots__ = ("_cache", "_clock", "_commits", "_count", "_hybrid_clock", "_trees", "decoded")
+    __slots__ = ("_cache", "_clock", "_commits", "_count", "_hybrid_clock", "_trees", "decoded", "recent")
 
     def __init__(
         self,
@@ -55,7 +56,9 @@ class RecordStore:
         hybrid_clock: HybridLogicalClock,
         clock: Clock,
         count: Callable[[str], None],
+        recent: RecentOperations,
     ) -> None:
+        self.recent = recent
         self._commits = commits
         self.decoded = DecodedRecords()
         self._cache = cache
@@ -163,9 +166,12 @@ class RecordStore:
         except DamagedRecord:
             stored, previous_digest = None, NO_PREVIOUS
         if previous_digest == (stored[0] if stored is not None else ABSENT_DIGEST):
+            if theirs is not None:
+                self.recent.note_siblings(key, theirs)
             self.write(key, body, stored[1] if stored is not None else 0, synced, callback, argument, previous_digest)
             return
         if stored is None:
+            self.recent.note_merged(key, {}, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
         self._merge_into(
@@ -200,6 +206,7 @@ class RecordStore:
             self._commits.wait(synced, callback, argument)
             return
         mine = self._readable(key, mine_body)
+        self.recent.note_merged(key, {} if mine is None else mine.clock, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return

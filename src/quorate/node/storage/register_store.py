@@ -19,9 +19,9 @@ from quorate.core.causality.actor import remembers
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.ports import Engine
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
-from quorate.core.record import VersionVector
+from quorate.core.record import Record, VersionVector
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
-from quorate.core.registers import ballot_of, decode_register, is_later, register_of_peer
+from quorate.core.registers import ballot_of, decode_register, is_later, operations_of, register_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.promises import Promises
 from quorate.node.storage.records import CommitCallback, RecordStore
@@ -96,6 +96,7 @@ class RegisterStore:
         held = self.held(key)
         if held.digest == digest:
             self.promises.on_removed(held.ballot)
+            self._records.recent.note_unlisted(key, operations_of(held.register))
         return self._records.remove(key, digest, callback, argument)
 
     def promise(self, key: bytes, ballot: Ballot, synced: bool, callback: CommitCallback, argument: Any) -> None:
@@ -124,6 +125,10 @@ class RegisterStore:
             self.syncing[key] = self.syncing.get(key, 0) + 1
             callback, argument = self._on_synced, (key, callback, argument)
         self._records.write(key, body, marker, synced, callback, argument, held.digest)
+
+    def note_operations(self, key: bytes, held: Held, register: Record) -> None:
+        """Remember the operation ids that are lost when `register` takes the place of what is held."""
+        self._records.recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
         """Call `callback(argument, durable)` when others may be shown what is held: now, unless it is `syncing`."""
@@ -160,6 +165,7 @@ class RegisterStore:
         else:
             if theirs.ballot == NO_BALLOT:
                 self.promises.on_removed(held.ballot)
+            self.note_operations(key, held, theirs)
             self.write(key, body, theirs.ballot, held, marker_after(held, theirs.clock), synced, callback, argument)
 
 

@@ -8,12 +8,14 @@ from typing import Any
 from quorate.core.admission.background import BackgroundAdmission
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.errors import StorageError
+from quorate.core.ports import Space
 from quorate.node.fence import Fence
 from quorate.node.ports import Ports
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.hints import HintStore
 from quorate.node.storage.new_versions import NewVersions
+from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache
 from quorate.node.storage.records import CommitCallback, RecordStore
 from quorate.node.storage.register_store import RegisterStore
@@ -67,6 +69,7 @@ class Storage:
         self.new_versions = NewVersions(
             member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
+        is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.records = RecordStore(
             commits=self.commits,
             cache=self.cache,
@@ -74,6 +77,7 @@ class Storage:
             hybrid_clock=self.hybrid_clock,
             clock=clock,
             count=ports.count,
+            recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view)
         self.hints = HintStore(

@@ -271,6 +271,9 @@ def test_parameters_reach_the_store() -> None:
         await http.ask("DELETE", KEY + "?w=2&strict=false", headers={"Quorate-Operation": "x"})
         delete = http.store.requests[-1]
         assert (delete.w, delete.strict, delete.delete, delete.context) == (2, False, True, None)
+        assert not delete.repeated
+        await http.ask("DELETE", KEY, headers={"Quorate-Operation": "x", "Quorate-Retry-Age": "1500"})
+        assert (http.store.requests[-1].repeated, http.store.requests[-1].age_ms) == (True, 1500)
 
     run(story)
 
@@ -280,6 +283,7 @@ def test_parameters_reach_the_store() -> None:
     [
         ({"Quorate-Context": "rubbish"}, 400),
         ({"Quorate-Operation": "x" * 65}, 400),
+        ({"Quorate-Operation": "x", "Quorate-Retry-Age": "-1"}, 400),
         ({"Content-Type": "x" * 128}, 400),
         ({"Content-Encoding": "gzip"}, 415),
         ({"If-Match": '"x"'}, 400),

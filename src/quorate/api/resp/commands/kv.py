@@ -24,6 +24,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from quorate.api.arguments import Convert, content_type, integer_option, operation_id
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
@@ -36,7 +38,7 @@ from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.limits import REPLICAS_MAX
 from quorate.core.record import Context, Sibling
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.store import AGE_MAX_MS, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data.keys import condition_of_context
 from quorate.data.typed_values import is_typed, siblings_of, typed_put
 
@@ -139,9 +141,10 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             options.get(b"OP", 0),
             connection.time_left(limit),
             strict=b"STRICT" in options,
-            repeated=limit[2],
             condition=condition,
         )
+        if limit[2] is not None:
+            request = _as_repeat(request, limit[0], limit[2])
         if is_typed(request.content_type):
             serialised = connection.store.bucket_properties(bucket).serialised
             request = typed_put(request, connection.server.clock.wall_ms(), serialised)
@@ -162,10 +165,16 @@ def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
         timeout_ms=connection.time_left(limit),
         delete=True,
         strict=b"STRICT" in options,
-        repeated=limit[2],
         condition=condition,
     )
-    put(connection, request)
+    put(connection, request if limit[2] is None else _as_repeat(request, limit[0], limit[2]))
+
+
+def _as_repeat(request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
+    """`request` as a repeat that had this age when the client sent it with this time limit."""
+    if age_ms >= 0:
+        age_ms = min(age_ms + limit_ms - request.timeout_ms, AGE_MAX_MS)
+    return replace(request, repeated=True, age_ms=age_ms)
 
 
 def put(connection: RespConnection, request: PutRequest) -> None:

@@ -1,0 +1,84 @@
+"""Repeated puts and deletes in always-writable buckets: applied only if no earlier attempt was.
+
+`node.storage.recent_operations` has the proofs. They are about this node's record, so the coordinator first reads what
+other replicas hold. If it can reach none, it cannot know, and accepts the repeat as it accepts any write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from quorate.core.causality.dotted_version_vectors import context_after
+from quorate.core.errors import StorageError
+from quorate.core.keyspace import key_hash
+from quorate.core.messages import NO_PREVIOUS
+from quorate.core.operations import FORGOTTEN
+from quorate.core.record import encode_record
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.node.serving.get_operation import GetOperation
+from quorate.node.serving.put_operation import PutReply
+from quorate.node.storage.new_versions import Coordinated
+from quorate.node.storage.recent_operations import ASSUMED_AGE_MS
+from quorate.node.storage.records import Previous
+from quorate.node.view import BucketView, Placement
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+
+def catch_up(
+    coordinator: Coordinator,
+    bucket: BucketView,
+    placement: Placement,
+    key: bytes,
+    timeout_ms: int,
+    reply: PutReply,
+    then: Callable[[int], None],
+) -> None:
+    """Merge what other replicas hold into this node's record, and call `then` with the time that is left."""
+    clock = coordinator.ports.clock
+    ends_ms = clock.monotonic_ms() + timeout_ms
+    r = min(bucket.properties.r_before_write, 1 + sum(map(coordinator.peers.usable, placement.others)))
+    if r == 1:
+        then(timeout_ms)
+        return
+    get = GetOperation(coordinator, bucket, placement, key, r, max(1, timeout_ms // 2))
+
+    def on_read(result: GetResult | Failure) -> None:
+        # A read of an absent key also fails if replicas answer that are still being filled.
+        if isinstance(result, Failure) and len(get.answers) < r and any(map(coordinator.peers.usable, get.awaited)):
+            why = f"an earlier attempt may have been done, and could not be looked up: {result.message}"
+            reply(coordinator.load.put_failed(Failure("unknown", why, result.missing)))
+            return
+        try:
+            if get.merged and coordinator.view.version == get.version:
+                coordinator.storage.merge(key, get.merged, bucket, _ignore, None)
+        except StorageError as error:
+            reply(coordinator.load.put_failed(Failure("unavailable", f"this node's disk failed: {error}")))
+            return
+        then(max(1, int(ends_ms - clock.monotonic_ms())))
+
+    get.start(on_read)
+
+
+def judge(
+    coordinator: Coordinator, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
+) -> Coordinated | Failure | None:
+    """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
+    record, recent = found[0], coordinator.storage.records.recent
+    if not placement.coordinates:
+        return Failure("unknown", FORGOTTEN) if request.age_ms > ASSUMED_AGE_MS else None
+    if recent.was_replaced(key, record, request):
+        if record is None:
+            return Failure("unknown", FORGOTTEN)
+        seen = {} if request.context is None else request.context.clock
+        result = PutResult(context_after(record, seen, None, key_hash(key)), len(record.siblings))
+        return result, encode_record(record), found[1], NO_PREVIOUS, False
+    if request.repeated and recent.may_be_forgotten(key, record, request, coordinator.waited_ms(request, left_ms)):
+        return Failure("unknown", FORGOTTEN)
+    return None
+
+
+def _ignore(argument: object, durable: bool) -> None:
+    pass

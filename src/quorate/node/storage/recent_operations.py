@@ -1,0 +1,203 @@
+"""The operation ids of the writes that this node has stored recently, to judge repeated writes.
+
+A record forgets the id of a write soon after the write is replaced. A repeat that the record does not recognise may
+therefore have been done, and applying it again would undo later writes. It is applied only with proof that no attempt
+is in the key's history. Any of these is proof:
+
+- The record shows the id of every write in its history, or of every write after the repeat's context.
+- This node has stored every version of the key since the first attempt was sent, and none had the id.
+- The key's latest write is older than the first attempt, by more than clocks may differ.
+
+Without proof, the outcome is unknown. The ids live in memory, in two generations of bounded size. A restart or a full
+generation shortens the time that they cover, which costs only proofs.
+
+Rejected: storing the ids and their times in each record, which makes every put of the Python client larger.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.version_vectors import BLOCK, end_of_block
+from quorate.core.envelope import digest_of
+from quorate.core.limits import REGISTER_OPERATIONS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.core.ports import Clock
+from quorate.core.record import TOMBSTONE, Record, VersionVector
+from quorate.core.store import AGE_UNKNOWN, FIRST_ATTEMPT, PutRequest
+
+GENERATION_ENTRIES_MAX: Final = 32_768
+"""Two generations take about 7 MB."""
+ASSUMED_AGE_MS: Final = REQUEST_TIMEOUT_MAX_MS
+"""The age of a repeat that does not state one, in an always-writable bucket: the longest time limit of a request. With
+no bound, older clients could never retry a write to a key that was written twice before this node started."""
+
+_DELETE: Final = 1
+_UNLISTED: Final = 2
+"""Stand for the digest of the value: of a delete, and of a write that has dropped out of a register's list."""
+
+
+class RecentOperations:
+    """The memory of one node."""
+
+    __slots__ = (
+        "_began_ms",
+        "_clock",
+        "_complete_since_ms",
+        "_gaps",
+        "_grace_ms",
+        "_ids",
+        "_older_gaps",
+        "_older_ids",
+        "_skew_ms",
+    )
+
+    def __init__(self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int) -> None:
+        self._clock = clock
+        self._skew_ms = skew_ms
+        self._grace_ms = grace_ms
+        self._ids: dict[int, int] = {}
+        """Key and operation id, hashed together → the digest of the value. It is negative for a proposal of a
+        register, which may never be decided."""
+        self._older_ids: dict[int, int] = {}
+        self._gaps: dict[int, float] = {}
+        """Hash of a key → when its record last skipped a write."""
+        self._older_gaps: dict[int, float] = {}
+        self._began_ms = clock.monotonic_ms()
+        """Of the present generation."""
+        self._complete_since_ms = -inf if store_is_empty else self._began_ms
+
+    def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
+        """This node stores a write with this id."""
+        self._remember(key, operation, _digest(key, value, delete))
+
+    def _remember(self, key: bytes, operation: int, value_digest: int) -> None:
+        self._ids[digest_of(key, b"") ^ operation] = value_digest
+        if len(self._ids) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
+
+    def note_siblings(self, key: bytes, record: Record) -> None:
+        """This node stores `record`, which has skipped no write."""
+        for sibling in record.siblings:
+            if sibling.operation:
+                self.note(key, sibling.operation, sibling.value, sibling.kind == TOMBSTONE)
+
+    def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        """This node merges `theirs` into a record with the clock `known`."""
+        self.note_siblings(key, theirs)
+        if _hides_writes(theirs, known):
+            self._note_gap(key)
+
+    def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
+        """The register `record`, which lists `operations`, follows one that `listed` others."""
+        if len(operations) == REGISTER_OPERATIONS_MAX:
+            if operations[0] in listed:
+                self.note_unlisted(key, listed[: listed.index(operations[0])])
+            else:
+                self._note_gap(key)
+        for sibling in record.siblings:
+            if sibling.operation:
+                self._remember(key, sibling.operation, -_digest(key, sibling.value, sibling.kind == TOMBSTONE))
+
+    def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
+        """A register has stopped listing these writes."""
+        for operation in operations:
+            self._remember(key, operation, _UNLISTED)
+
+    def _note_gap(self, key: bytes) -> None:
+        self._gaps[digest_of(key, b"")] = self._clock.monotonic_ms()
+        if len(self._gaps) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
+
+    def _next_generation(self) -> None:
+        if self._older_ids or self._older_gaps:
+            self._complete_since_ms = self._began_ms
+        self._older_ids, self._older_gaps = self._ids, self._gaps
+        self._ids, self._gaps = {}, {}
+        self._began_ms = self._clock.monotonic_ms()
+
+    def _value_digest(self, key: bytes, operation: int) -> int:
+        name = digest_of(key, b"") ^ operation
+        return self._ids.get(name, 0) or self._older_ids.get(name, 0)
+
+    def has_proposed(self, key: bytes, request: PutRequest) -> bool:
+        """True if this node has stored a register with the same write: the same id and the same value."""
+        found = self._value_digest(key, request.operation)
+        return found < 0 and -found == _digest(key, request.value, request.delete)
+
+    def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
+        """True if `request` was done, and only this memory still shows it."""
+        found = self._value_digest(key, request.operation)
+        if found <= 0 or found != _digest(key, request.value, request.delete):
+            return False
+        return not _shows(record, request.operation)
+
+    def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
+        """True if an earlier attempt at the repeat `request` may be in the history of `record`, which does not show it.
+
+        `waited_ms`: how much of the request's time limit has passed.
+        """
+        if _shows(record, request.operation):
+            return False
+        if self._value_digest(key, request.operation):
+            return True  # It was stored when the bucket had `conflicts=none`, or with another value.
+        seen = request.context.clock if request.context is not None else {}
+        hides = record is not None and _hides_writes(record, seen)
+        age_ms = ASSUMED_AGE_MS if request.age_ms == AGE_UNKNOWN else request.age_ms
+        return self._lacks_proof(key, record, request, age_ms + waited_ms, hides)
+
+    def register_may_have_forgotten(
+        self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
+    ) -> bool:
+        """As `may_be_forgotten`, for a register that lists `operations`, and also for a repeat that is not marked."""
+        if request.operation in operations or _shows(record, request.operation):
+            return False
+        hides = len(operations) == REGISTER_OPERATIONS_MAX
+        if hides and record is not None and request.context is not None and request.context.clock:
+            hides = _writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
+        if self._value_digest(key, request.operation) > 0:
+            return True
+        age_ms = inf if request.age_ms == AGE_UNKNOWN else request.age_ms + waited_ms
+        return request.repeated and self._lacks_proof(key, record, request, age_ms, hides)
+
+    def _lacks_proof(
+        self, key: bytes, record: Record | None, request: PutRequest, age_ms: float, hides_writes: bool
+    ) -> bool:
+        if request.age_ms == FIRST_ATTEMPT:
+            return False
+        if request.age_ms >= self._grace_ms:
+            return True  # The key may have been deleted since, and its whole history collected.
+        if not hides_writes:
+            return False
+        name = digest_of(key, b"")
+        complete_since_ms = max(self._complete_since_ms, self._gaps.get(name, self._older_gaps.get(name, -inf)))
+        if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
+            return False
+        return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
+
+
+def _digest(key: bytes, value: bytes, delete: bool) -> int:
+    return _DELETE if delete else digest_of(key, value)
+
+
+def _shows(record: Record | None, operation: int) -> bool:
+    return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
+
+
+def _writes_after(clock: VersionVector, known: VersionVector) -> int:
+    """The number of writes that `clock` covers and `known` does not."""
+    writes = 0
+    for actor, counter in clock.items():
+        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // BLOCK
+    return writes
+
+
+def _hides_writes(record: Record, known: VersionVector) -> bool:
+    """True if `record` covers a write that `known` does not cover, and that is not among its siblings."""
+    writes = _writes_after(record.clock, known)
+    for sibling in record.siblings:
+        if end_of_block(known.get(sibling.actor, 0)) < sibling.counter:
+            writes -= 1
+    return writes > 0

@@ -1,0 +1,241 @@
+"""Outcomes are true: an acknowledged removal stays done, and a repeated write is never applied twice."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.client.wire.protocol import Command, Safety
+from quorate.core.buckets import BucketProperties
+from quorate.core.changes import IF_ABSENT, IF_PRESENT
+from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
+from quorate.core.record import Context
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutResult
+from quorate.node.storage import recent_operations
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import Session, command
+
+KEY = b"k"
+WRITABLE = ["siblings", "lww"]
+KINDS = [*WRITABLE, "none"]
+
+
+class Cluster(MembershipCluster):
+    def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
+        defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
+        super().__init__(size, defaults=defaults, anti_entropy=not more, **more)
+        self.world.run(3_000)
+        self.replicas, self.others = self.preference_list(KEY)
+
+    def do(self, node: int, line: str) -> Any:
+        session = Session(server=RespServer(self.nodes[node], self.ports[node], self.ports[node]))
+        session.connection.data_received(command(*line.split()))
+        for _ in range(10_000):
+            self.world.run(1)
+            if replies := session.replies():
+                return replies[0]
+        raise TimeoutError(line)
+
+    def stop(self, *nodes: int) -> None:
+        self.world.run(100)
+        for node in nodes:
+            self.kill(node)
+        self.world.run(3_000)
+
+    def resume(self, *nodes: int) -> None:
+        self.come_back(*nodes)
+        self.world.run(10_000)
+
+    def context(self, node: int) -> Context:
+        result = self.get(node, KEY)
+        assert isinstance(result, GetResult)
+        return result.context
+
+    def overwrite(self, times: int) -> None:
+        for index in range(times):
+            assert isinstance(self.put(self.replicas[0], KEY, b"later", operation=100 + index), PutResult)
+
+
+def kind_of(result: PutResult | Failure) -> str:
+    return result.kind if isinstance(result, Failure) else "done" if result.done else "refused"
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    ("write", "removals"),
+    [
+        ("SET b:k v", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k", "UNLINK b:k", "EXPIRE b:k -1", "PEXPIRE b:k 5"]),
+        ("INCR b:k", ["DEL b:k", "KV.DEL b:k", "PEXPIREAT b:k 1", "GETEX b:k PX 5"]),
+        ("SADD b:k m", ["SREM b:k m", "SPOP b:k", "DEL b:k", "PEXPIRE b:k 5"]),
+        ("HSET b:k f v", ["HDEL b:k f", "KV.DEL b:k"]),
+        ("ZADD b:k 1 m", ["ZREM b:k m", "ZPOPMIN b:k", "ZREMRANGEBYSCORE b:k 0 5"]),
+    ],
+)
+def test_fallbacks_accept_writes_and_refuse_removals(conflicts: str, write: str, removals: list[str]) -> None:
+    cluster = Cluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.do(fallback, write)
+    cluster.stop(*cluster.replicas)
+    assert not isinstance(cluster.do(fallback, write.replace(" 1 ", " 2 ")), Exception) or write.startswith("SADD")
+    for removal in removals:
+        assert str(cluster.do(fallback, removal)).startswith("UNAVAILABLE"), removal
+    cluster.resume(*cluster.replicas)
+    assert cluster.do(fallback, "EXISTS b:k") == 1
+    assert cluster.do(fallback, "TTL b:k") == -1
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_fallbacks_accept_a_delete_whose_context_covers_the_value(conflicts: str) -> None:
+    cluster = Cluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.put(fallback, KEY, b"v")
+    context = cluster.context(fallback)
+    cluster.stop(*cluster.replicas)
+    assert kind_of(cluster.delete(fallback, KEY, context)) == "done"
+    cluster.resume(*cluster.replicas)
+    assert cluster.values(fallback, KEY) == []
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(conflicts: str) -> None:
+    cluster = Cluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.put(fallback, KEY, b"v")
+    cluster.stop(*cluster.replicas)
+    assert kind_of(cluster.put(fallback, KEY, b"w")) == "done"
+    assert kind_of(cluster.delete(fallback, KEY, cluster.context(fallback))) == "unavailable"
+
+
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k"])
+def test_one_replica_and_a_fallback_are_enough_for_a_delete(removal: str) -> None:
+    cluster = Cluster(5, "siblings")
+    fallback = cluster.others[0]
+    cluster.put(fallback, KEY, b"v")
+    cluster.stop(*cluster.replicas[:2])
+    assert not isinstance(cluster.do(fallback, removal), Exception)
+    cluster.resume(*cluster.replicas[:2])
+    assert cluster.values(fallback, KEY) == []
+
+
+def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
+    cluster = Cluster(7, "siblings")
+    emptied = cluster.replicas[0]
+    cluster.put(emptied, KEY, b"v")
+    cluster.stop(*cluster.replicas)
+    cluster.wipe(emptied)
+    cluster.resume(emptied)
+    for node in (emptied, cluster.others[0]):
+        assert kind_of(cluster.delete(node, KEY, None)) == "unavailable"
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("writes", [1, 17, REGISTER_OPERATIONS_MAX, 150])
+@pytest.mark.parametrize("delete", [False, True])
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_repeat_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
+    cluster = Cluster(3, conflicts)
+    value = b"" if delete else b"first"
+    cluster.put(1, KEY, b"before")
+    cluster.put(1, KEY, value, operation=7, delete=delete)
+    cluster.overwrite(writes)
+    if restart:
+        cluster.stop(1, 2, 3)
+        cluster.resume(1, 2, 3)
+    for node in (1, 2, 3):
+        result = cluster.put(node, KEY, value, operation=7, delete=delete, repeated=True)
+        assert kind_of(result) in ("done", "unknown")
+        assert cluster.values(node, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
+def test_a_forgotten_conditional_write_is_unknown(condition: int) -> None:
+    cluster = Cluster(3, "none")
+    if condition == IF_PRESENT:
+        cluster.put(1, KEY, b"before")
+    cluster.put(1, KEY, b"first", operation=7, condition=condition)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX)
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, condition=condition, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("writes", [1, 100])
+def test_a_repeat_that_is_not_marked_is_recognised(conflicts: str, writes: int) -> None:
+    cluster = Cluster(3, conflicts)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(writes)
+    assert kind_of(cluster.put(2, KEY, b"first", operation=7)) in ("done", "unknown")
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_repeat(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts)
+    first, second, third = cluster.replicas
+    cluster.stop(third)
+    cluster.put(first, KEY, b"first", operation=7)
+    cluster.overwrite(100)
+    cluster.stop(first)
+    cluster.resume(third)
+    assert kind_of(cluster.put(third, KEY, b"first", operation=7, repeated=True)) in ("done", "unknown")
+    assert cluster.values(second, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts)
+    first, second, _ = cluster.replicas
+    cluster.overwrite(150)
+    cluster.stop(first)
+    assert kind_of(cluster.put(second, KEY, b"new", operation=7, repeated=True)) == "done"
+    assert cluster.values(second, KEY) == [b"new"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize(
+    ("age_ms", "outcome"), [(FIRST_ATTEMPT, "done"), (20, "done"), (30_000, "unknown"), (GRACE_DEFAULT_MS, "unknown")]
+)
+def test_the_age_of_a_repeat_decides_when_memory_is_short(
+    monkeypatch: pytest.MonkeyPatch, conflicts: str, age_ms: int, outcome: str
+) -> None:
+    monkeypatch.setattr(recent_operations, "GENERATION_ENTRIES_MAX", 40)
+    cluster = Cluster(3, conflicts)
+    cluster.overwrite(200)
+    cluster.world.run(100)
+    result = cluster.put(cluster.replicas[0], KEY, b"new", operation=7, repeated=True, age_ms=age_ms)
+    assert kind_of(result) == outcome
+    assert cluster.values(1, KEY) == [b"new" if outcome == "done" else b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_repeat_does_not_bring_back_a_key_whose_tombstone_was_collected(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts, options=OPTIONS)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(1)
+    cluster.delete(1, KEY, None)
+    cluster.world.run(100)
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster)
+    assert cluster.bodies(KEY) == [None] * 3
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == []
+
+
+@pytest.mark.parametrize(("waited_ms", "outcome"), [(50, "done"), (30_000, "unknown"), (10**9, "unknown")])
+@pytest.mark.parametrize("delete", [False, True])
+def test_the_python_client_states_the_age_of_a_repeat(waited_ms: int, outcome: str, delete: bool) -> None:
+    cluster = Cluster(3, "siblings")
+    cluster.overwrite(2)
+    cluster.stop(1, 2, 3)
+    cluster.resume(1, 2, 3)
+    head = command("KV.DEL", "b:k", "OP", 7) if delete else command("KV.PUT", "b:k", "v", "OP", 7)
+    write = Command("write", b"*%d%b" % (int(head[1:2]) + 2, head[2:]), bytes, Safety.REPLAYABLE, dated=True)
+    write.payload(1_000, 5.0)
+    write.may_be_done = True
+    words = write.payload(1_000, 5.0 + waited_ms).split(b"\r\n")[2::2]
+    reply = cluster.do(1, b" ".join(words).decode())
+    assert str(reply).startswith("UNKNOWN") == (outcome == "unknown")
+    assert (cluster.values(1, KEY) == [b"later"]) == (outcome == "unknown")
