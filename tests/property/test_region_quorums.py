@@ -118,6 +118,8 @@ def check_step(what: str, before: ClusterMetadata, after: ClusterMetadata, bucke
         if reads_move:
             assert set(was) == set(now), "writes need both sides while reads move"
             assert now[0] - was[0] <= unfilled, "the plan waits until new replicas are filled"
+        elif before.level == 1 and not was[0] & {one.number for one in after.ring.members}:
+            assert what == "plan", "all replicas had stopped, and the bucket starts again"
         elif was[0] != now[0]:
             assert what == "plan" and now[0] < was[0], "only a plan moves reads"
             assert majority(len(was[0])) + majority(len(now[0])) > len(was[0])
