@@ -200,7 +200,8 @@ def _print(document: dict[str, Any]) -> None:
     click.echo(f"backup {document['id']}: {size}, of which {copied} are new, in {document['seconds']} s")
     elsewhere = document.get("not_in_region", [])
     if elsewhere:
-        click.echo(f"The region does not store {', '.join(elsewhere)}. Back up a region that does, or all of them.")
+        names = ", ".join(elsewhere)
+        click.echo(f"The region does not store {names}, or has only non-voting copies. Back up all regions.")
     else:
         _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
     if not document["covered"] and not elsewhere:

@@ -135,7 +135,10 @@ class Replica:
         if not is_storage_key(key, self._partitions):
             raise PeerError(f"a peer sent a record under {key!r}, which is no key")
         if flags & FLAG_REGISTER:
-            self._storage.registers.learn(key, body, synced, self._committed, (member, number))
+            try:
+                self._storage.registers.learn(key, body, synced, self._committed, (member, number))
+            except StorageError:
+                self._send(member, WriteReply(number, _FENCED))
             return
         committed: CommitCallback = self._committed
         contested: CommitCallback | None = None

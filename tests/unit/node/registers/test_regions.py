@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from quorate.core.buckets import DEFAULTS
+from quorate.core.errors import StorageError
 from quorate.core.keyspace import split_storage_key
 from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetResult, MembershipChange, PutResult
+from quorate.core.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutResult
 from quorate.node.options import NodeOptions
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
@@ -101,6 +102,39 @@ def test_hints_bring_copies_the_last_of_several_writes(away: Sequence[int]) -> N
     cluster.heal()
     cluster.run_until(lambda: same_everywhere(cluster) and not cluster.hints(), "hints are delivered", step_ms=200)
     check(cluster, b"last")
+
+
+def test_listings_do_not_use_copies() -> None:
+    cluster = started()
+    node = cluster.nodes[US[0]]
+    assert sorted(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)).keys) == KEYS
+    cut_off(cluster, EU)
+    assert isinstance(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)), Failure)
+
+
+@pytest.mark.parametrize("node", [EU[0], US[0]])
+def test_restored_records_reach_the_copies(node: int) -> None:
+    source = started(3, ["eu"])
+    records = [(b"b", key, source.bodies(key)[0] or b"") for key in KEYS]
+    cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
+    set_bucket(cluster, b"b", conflicts="none")
+    cluster.until_steady()
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[node].restore(records, reply)), Admin)
+    cluster.world.run(100)
+    assert same_everywhere(cluster)
+    force(cluster, 2, EU)
+    check(cluster, b"first")
+
+
+def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise StorageError("input/output error")
+
+    cluster = started()
+    with monkeypatch.context() as patches:
+        patches.setattr(cluster.nodes[US[0]].storage.registers, "held", fail)
+        write(cluster, 1, b"second")
+    assert [cluster.values(1, key) for key in KEYS] == [[b"second"]] * len(KEYS)
 
 
 def test_a_deleted_key_is_collected_in_all_regions() -> None:
