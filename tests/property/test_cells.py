@@ -99,7 +99,7 @@ class History:
         self.rng = rng
         self.lifetimes = lifetimes
         self.names = rng.choice([(COUNTER,), FIELDS])
-        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart=True)
+        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart_since_ms=1)
         self.replicas = [Replica(number, rules) for number in (1, 2, 3)]
         self.now_ms = 1_000
         self.increments = 0
@@ -223,7 +223,10 @@ def is_a_line(known: Known) -> bool:
 def test_one_replica_keeps_values_and_lifetimes_as_a_dictionary_would(seed: int, linear: bool) -> None:
     rng = random.Random(seed)
     for _ in range(HISTORIES):
-        replica, names = Replica(1, Rules(linear=linear, apart=rng.random() < 0.5)), rng.choice([(COUNTER,), FIELDS])
+        replica, names = (
+            Replica(1, Rules(linear=linear, apart_since_ms=rng.choice([0, 1]))),
+            rng.choice([(COUNTER,), FIELDS]),
+        )
         now_ms, held, expiry_ms, own = 1_000, {}, NEVER, False
         for _ in range(80):
             now_ms += rng.choice([0, 1, 10, 40])
@@ -260,6 +263,17 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
             there.write(now_ms, Change(EXCHANGE, b"", b"0"))
             here.record = sync(here.record, there.record)
         assert len(here.record.cells) + len(here.record.siblings) <= 8
+
+
+def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few_others() -> None:
+    here, there = Replica(1, Rules()), Replica(2, Rules())
+    here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
+    there.record, here.rules.apart_since_ms = here.record, 1_001
+    there.set_lifetime(1_002, 0)
+    for now_ms in range(1_010, 6_000, 10):
+        here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
+    assert len(here.record.cells) < 150
+    assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
 def test_marks_of_an_actor_that_never_writes_again_are_removed_in_the_end() -> None:

@@ -51,7 +51,12 @@ def run_of(cell: Cell) -> Run:
 
 def mark_cells(cells: Cells) -> Cells:
     """The cells that hold marks."""
-    return cells[bisect_left(cells, MARK, key=_name) : bisect_left(cells, EXPIRY, key=_name)]
+    at = 0
+    while at < len(cells) and not cells[at].name:
+        at += 1
+    if at == len(cells) or cells[at].name >= EXPIRY:
+        return ()
+    return cells[at : bisect_left(cells, EXPIRY, key=_name)]
 
 
 def marks_in(cells: Cells) -> list[Mark]:

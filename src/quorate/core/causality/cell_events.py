@@ -21,30 +21,31 @@ from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import Generation, claimed, generation_of, has_generations
-from quorate.core.limits import CELLS_MAX
 from quorate.core.record_types import TOMBSTONE, VALUE, Actor, Cell, Cells, Lifetime, Mark, Record, Sibling, StoredValue
 from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, marks_for, without_marked
 
 EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
 longer lifetime to arrive."""
-_EXPIRED_BYTES_MAX: Final = 8 << 20
+_PILED_UP_MAX: Final = 128
+"""Cells of older generations, above which a generation that only one side of a partition knows is not kept."""
 
 
 class Rules:
     """What a write has to know of its bucket and its cluster."""
 
-    __slots__ = ("apart", "level", "linear", "ttl_ms")
+    __slots__ = ("apart_since_ms", "last_write_wins", "level", "linear", "ttl_ms")
 
     def __init__(
-        self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart: bool = False
+        self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart_since_ms: int = 0
     ) -> None:
         self.ttl_ms = ttl_ms
         self.level = level
         self.linear = linear
         """Nothing is concurrent: the bucket has `conflicts=none`."""
-        self.apart = apart
-        """A replica of the key is unreachable, or was recently. It may know of a longer lifetime."""
+        self.last_write_wins = False
+        self.apart_since_ms = apart_since_ms
+        """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
 
 
 def writes_level_2(record: Record | None, level: int) -> bool:
@@ -138,21 +139,18 @@ class CellEvent:
         if self.cleared or not self.merges:
             return self.time
         if not found.lives:
-            return 0 if self._rules.apart else found.previous
+            return 0 if self._rules.apart_since_ms else found.previous
         is_young = self.now_ms < (found.since >> LOGICAL_BITS) + EXPIRED_KEPT_MS
-        return 0 if found.since and (self._rules.apart or is_young) else self.time
+        return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
 
     def _expired(self, keeps_from: int) -> Cells:
         if not self.found.expired:
             return ()
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
-        if self._rules.apart and not self.found.lives:
-            # Generations pile up. The first is the one that the other side knows.
-            size_bytes = sum(
-                [len(cell.name) + len(cell.value if isinstance(cell.value, bytes) else b"") for cell in kept]
-            )
-            if len(kept) > CELLS_MAX or size_bytes > _EXPIRED_BYTES_MAX:
-                kept = [cell for cell in kept if cell.time < self.found.previous]
+        previous = self.found.previous
+        if not self.found.lives and 0 < self._rules.apart_since_ms <= previous >> LOGICAL_BITS:
+            older = [cell for cell in kept if cell.time < previous]
+            kept = older if len(older) > _PILED_UP_MAX else kept
         return tuple(kept)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:

@@ -15,7 +15,7 @@ from typing import Final
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
-from quorate.core.causality.dotted_version_vectors import context_of, sync
+from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins, sync
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type
@@ -72,6 +72,8 @@ class FirstEvent:
         before = self.built_on
         for record in held:
             before = sync(before, self._without_event(record))
+        if rules.last_write_wins:
+            before = resolve_last_write_wins(before)
         informed = CellWrite(before, self.dot[0], self.time, self.now_ms, rules)
         replies = replies_of(informed, requests)
         replaces = self._misses_values(before, requests)

@@ -22,6 +22,7 @@ class Peers:
     """Of one node."""
 
     __slots__ = (
+        "_apart_since_ms",
         "_fence",
         "_ports",
         "_unusable_ms",
@@ -38,7 +39,8 @@ class Peers:
         self._ports = ports
         self.own_number = ports.number
         self._fence = fence
-        self._unusable_ms = -1.0
+        self._unusable_ms = 0.0
+        self._apart_since_ms = 0
         self._view = view
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
@@ -65,11 +67,15 @@ class Peers:
             return not self._fence.reason
         return member not in self.disconnected and member not in self.detector.suspects
 
-    def were_unusable(self, members: tuple[int, ...], within_ms: int) -> bool:
-        """Is any of `members` unusable, or did an earlier call find a member unusable in the last `within_ms`?"""
+    def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
+        """Since when (Unix milliseconds) calls have found an unusable member; 0: none has in the last `after_ms`."""
+        clock = self._ports.clock
+        if self._apart_since_ms and clock.monotonic_ms() - self._unusable_ms >= after_ms:
+            self._apart_since_ms = 0
         if (self.disconnected or self.detector.suspects) and not all(map(self.usable, members)):
-            self._unusable_ms = self._ports.clock.monotonic_ms()
-        return self._unusable_ms >= 0 and self._ports.clock.monotonic_ms() - self._unusable_ms < within_ms
+            self._unusable_ms = clock.monotonic_ms()
+            self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
+        return self._apart_since_ms
 
     def first_usable(self, members: tuple[int, ...]) -> int:
         """The first of `members` that can be used; 0: none can."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.actor import remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
-from quorate.core.causality.dotted_version_vectors import context_of, sync
+from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins, sync
 from quorate.core.causality.missed_writes import FirstEvent, Reply, need_no_read, replies_of
 from quorate.core.changes import EXCHANGE, Change
 from quorate.core.edits import edits_between
@@ -110,7 +110,8 @@ class CellOperation:
         if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
             self._read(bucket, placement)
             return
-        rules.apart = coordinator.peers.were_unusable(placement.keepers, EXPIRED_KEPT_MS)
+        rules.apart_since_ms = coordinator.peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
+        rules.last_write_wins = bucket.last_write_wins
         try:
             found = self._with(coordinator.held(key, placement, plan), self._read_records)
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
@@ -143,6 +144,8 @@ class CellOperation:
             if record is None or not remembers(marker, record.clock, other.clock):
                 marker = 0
             record = other if record is None else sync(record, other)
+            if self._coordinator.view.bucket_of(self._key).last_write_wins:
+                record = resolve_last_write_wins(record)
         return record, marker, digest
 
     def _send(
