@@ -155,6 +155,33 @@ def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
     assert of_value(rings[0]).secrets[0].secret == "ab" * 16
 
 
+@pytest.mark.parametrize("source", ["configuration", "cluster file"])
+@pytest.mark.parametrize("wrong", ["cd" * 16, ""])
+def test_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wrong, source):
+    right, mistaken = (format_1.directory(tmp_path / name, CONTENT, state="open") for name in "ab")
+    upgrade(right, secret="ef" * 16)
+    upgrade(mistaken, secret=wrong)
+    assert ledger_in(mistaken) != ledger_in(right)
+    upgrade(
+        mistaken, **{"secret": "ef" * 16} if source == "configuration" else {"cluster": str(right / "cluster.json")}
+    )
+    assert contents(mistaken) == contents(right)
+    assert (mistaken / "cluster.json").read_bytes() == (right / "cluster.json").read_bytes()
+    assert read_marker(mistaken / "store").suspect, "the unclean stop is remembered"
+
+
+@pytest.mark.parametrize("rotated", [False, True])
+def test_the_secret_stays_after_a_rotation_and_in_a_start_without_one(tmp_path, rotated):
+    path = format_1.directory(tmp_path / "n1", CONTENT)
+    upgrade(path, secret="ef" * 16)
+    if rotated:
+        file = path / "cluster.json"
+        keep_secret(file, msgspec.structs.replace(read_cluster_file(file), secret="01" * 16, membership_key="02" * 32))
+    before = files_of(path)
+    upgrade(path, secret="cd" * 16 if rotated else "")
+    assert files_of(path) == before
+
+
 def test_the_shared_file_of_an_upgraded_cluster_follows_a_rotation(tmp_path):
     shared = format_1.directory(tmp_path / "n1", CONTENT) / "cluster.json"
     rotated = msgspec.structs.replace(read_cluster_file(shared), secret="01" * 16, membership_key="02" * 32)

@@ -5,12 +5,13 @@ from plain dictionaries: it must not change when today's types get new fields.
 
 Format 1 had no membership key, and the cluster secret alone made a node a member. The key is derived from that secret,
 the only one that all nodes share. This gives the secret no power that it did not have, and the first
-`quorate secret rotate` replaces both with random ones.
+`quorate secret rotate` replaces both with random ones. Until then, a wrong secret can be corrected (`with_secret`).
 """
 
 from __future__ import annotations
 
 import hmac
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -76,19 +77,41 @@ def founding_ring(ring: Ring, secret: bytes) -> RingValue:
 
 def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
     """`state` in format 2. Its vote is kept, because that ring may have been decided. Raises `PeerError`."""
+    return with_rings(state, lambda value: converted_ring(value, secret))
+
+
+def with_rings(state: LedgerState, change: Callable[[RingValue], RingValue]) -> LedgerState:
     accepted = state.accepted
     if accepted is not None:
-        accepted = replace(accepted, value=converted_ring(accepted.value, secret))
-    return replace(state, ring=converted_ring(state.ring, secret), accepted=accepted)
+        accepted = replace(accepted, value=change(accepted.value))
+    return replace(state, ring=change(state.ring), accepted=accepted)
+
+
+def has_derived_key(value: RingValue, secret: bytes) -> bool:
+    """True if `value` has just the pair that the upgrade derives from `secret`, so it has never been rotated."""
+    return [pair.membership_key for pair in of_value(value).secrets] == [_key(value.cluster_id, secret)]
+
+
+def with_secret(value: RingValue, secret: bytes) -> RingValue:
+    """`value` as if the upgrade had used `secret`. All other bytes stay, so the digest matches that of other nodes."""
+    fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
+    return replace(value, body=msgspec.msgpack.encode({**fields, "secrets": _secrets(value.cluster_id, secret)}))
+
+
+def _key(cluster_id: str, secret: bytes) -> str:
+    return hmac.digest(secret, f"quorate membership key of {cluster_id}".encode(), "sha256").hex()
+
+
+def _secrets(cluster_id: str, secret: bytes) -> list[dict[str, str]]:
+    return [{"secret": _spelling(secret), "membership_key": _key(cluster_id, secret)}]
 
 
 def _body(ring: dict[str, Any], copies: int, buckets: dict[bytes, dict[str, Any]], secret: bytes) -> bytes:
-    key = hmac.digest(secret, f"quorate membership key of {ring['cluster_id']}".encode(), "sha256")
     return msgspec.msgpack.encode(
         {
             "ring": ring,
             "buckets": {"copies": copies, "buckets": {name: found for name, found in buckets.items() if found}},
-            "secrets": [{"secret": _spelling(secret), "membership_key": key.hex()}],
+            "secrets": _secrets(ring["cluster_id"], secret),
             "raised_level": UPGRADED_LEVEL,
             "from_first_release": True,
         }

@@ -19,9 +19,10 @@ from quorate.core.errors import DamagedRecord, PeerError
 from quorate.core.hints import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.core.keyspace import is_storage_key, split_storage_key
 from quorate.core.limits import MIB
+from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.membership.ring_ledger import LedgerState
 from quorate.core.old_formats.records import converted_hint, converted_key, converted_record
-from quorate.core.old_formats.ring import converted_ledger, is_format_1
+from quorate.core.old_formats.ring import converted_ledger, is_format_1, with_rings
 from quorate.core.ports import Engine, Space, WriteOperation
 from quorate.core.record import decode_record, encode_record
 from quorate.core.ring.joint import JointPlacements, scheme_of
@@ -61,6 +62,14 @@ def convert_store(
     if is_format_1(old.ring):
         engine.write(list(_documents(engine, ledger, metadata, grace_ms)))
     _Data(engine, number, metadata, on_batch).convert()
+
+
+def change_stored_rings(engine: Engine, change: Callable[[RingValue], RingValue]) -> None:
+    """Apply `change` to the stored ring and to the node's vote. Raises `StorageError`, `PeerError`."""
+    stored = engine.get(Space.META, LEDGER_KEY)
+    if stored is not None:
+        ledger = with_rings(_decoded_ledger(stored), change)
+        engine.write([(Space.META, LEDGER_KEY, _sealed(msgspec.msgpack.encode(ledger)))])
 
 
 def _sealed(document: bytes) -> bytes:

@@ -5,6 +5,9 @@ files that identify the old format are replaced last. If the process is killed i
 
 Nodes of data format 1 cannot connect to later ones, so all nodes must be stopped first. A node that still finds one of
 them running keeps its directory as it is, and can be started with the old release again.
+
+The upgrade derives the membership key from the secret, and a node cannot tell alone whether it was given the right one.
+So until the first rotation, the secret of a later start replaces it, as it did in format 1.
 """
 
 from __future__ import annotations
@@ -28,9 +31,9 @@ from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.first_release import runs_first_release
 from quorate.core.errors import PeerError, StartupError, StorageError
 from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.old_formats.ring import UPGRADED_LEVEL
-from quorate.core.old_formats.store import END, LEDGER_KEY, convert_store, ledger_of
-from quorate.core.ports import Space, Witness
+from quorate.core.old_formats.ring import UPGRADED_LEVEL, has_derived_key, with_secret
+from quorate.core.old_formats.store import END, LEDGER_KEY, change_stored_rings, convert_store, ledger_of
+from quorate.core.ports import Engine, Space, Witness
 from quorate.core.ring.metadata import of_value
 from quorate.core.ring.secrets import KEY_BYTES, id_of_key
 from quorate.server.cluster.cluster_file import (
@@ -71,8 +74,13 @@ def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory
     """Bring the locked `directory` to the present data format, if it has an earlier one. Raises `StartupError`."""
     if directory.identity() is None:
         _upgrade_candidate(directory)
-    if not needs_upgrade(directory):
         return
+    if needs_upgrade(directory):
+        _upgrade_member(configuration, directory, ask_peers)
+    _correct_secret(configuration, directory)
+
+
+def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool) -> None:
     upgrade = check_upgrade(configuration, directory, ask_peers)
     log.info("upgrading %s from data format 1; the earlier release cannot open it afterwards", directory.path)
     directory.require_level(UPGRADED_LEVEL)  # From here on, earlier releases refuse the directory.
@@ -117,6 +125,57 @@ def check_upgrade(configuration: NodeConfiguration, directory: DataDirectory, as
     return _Upgrade(identity, cluster, decode_secret(secret))
 
 
+def _correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -> None:
+    """Derive the key again if the node has the key of its upgrade, and is now started with another secret."""
+    kept = read_cluster_file(directory.cluster_path)
+    if kept is None or not _has_upgrade_key(kept):
+        return
+    before, secret = decode_secret(kept.secret), decode_secret(_intended_secret(configuration) or kept.secret)
+    if secret == before:
+        return
+    identify(configuration, directory)  # A start that will be refused must change nothing.
+
+    def corrected(value: RingValue) -> RingValue:
+        return with_secret(value, secret) if has_derived_key(value, before) else value
+
+    try:
+        if kept.engine == "rocksdb" and _has_database(directory):
+            with contextlib.closing(_engine(directory.store_path)) as engine:
+                change_stored_rings(engine, corrected)
+    except (OSError, StorageError, PeerError) as error:
+        raise StartupError(f"cannot change the secret in {directory.path}: {error}") from None
+    write_cluster_file(directory.cluster_path, kept.renewed(corrected(kept.founding())))
+    log.warning(
+        "this node was last started with another secret, and uses the new one. All nodes need the same secret until "
+        "you run `quorate secret rotate`"
+    )
+
+
+def _has_upgrade_key(cluster: ClusterFile) -> bool:
+    return has_derived_key(cluster.founding(), decode_secret(cluster.secret))
+
+
+def _intended_secret(configuration: NodeConfiguration) -> str:
+    """The configured secret, else that of another upgraded member's cluster file; empty if there is neither."""
+    if configuration.secret:
+        return configuration.secret
+    given = given_cluster(configuration)
+    if given is None or is_old_file(Path(configuration.cluster)) or not _has_upgrade_key(given):
+        return ""
+    return given.secret
+
+
+def _has_database(directory: DataDirectory) -> bool:
+    database = directory.store_path / "rocksdb"
+    return any(database.glob("CURRENT")) or any(database.glob("*.sst"))
+
+
+def _engine(path: Path) -> Engine:
+    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - the memory engine does without it
+
+    return RocksDbEngine(path, lambda callback: callback())
+
+
 def _upgrade_candidate(directory: DataDirectory) -> None:
     """A waiting node's id must follow from a key now. If its old id was accepted already, the members give that
     identity to the new one, as they do for a member that has lost its disk."""
@@ -138,7 +197,7 @@ def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
     from quorate.adapters.storage.snapshot import Snapshot  # noqa: PLC0415 - the memory engine does without RocksDB
 
     database = directory.store_path / "rocksdb"
-    if not any(database.glob("CURRENT")) and not any(database.glob("*.sst")):
+    if not _has_database(directory):
         return None
     snapshot = Snapshot(database, of_node=True)
     try:
@@ -185,12 +244,10 @@ def _refuse_old_peers(path: Path, identity: Identity, cluster: ClusterFile) -> N
 
 
 def _convert_store(path: Path, upgrade: _Upgrade) -> None:
-    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415
-
     (path / _REACH_NAME).touch()  # It marks the store as old until the upgrade is complete.
     sync_directory(path)
     _convert_marker(path)
-    engine = RocksDbEngine(path, lambda callback: callback())
+    engine = _engine(path)
     try:
         convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
     finally:
