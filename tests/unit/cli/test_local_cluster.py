@@ -6,11 +6,13 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
-from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, base_port, plan_cluster
+from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, _refuse_orphans, base_port, plan_cluster
 from quorate.cli.nodes.supervisor import RunOptions, Supervisor
 from quorate.cli.nodes.up import _suggestions
 from quorate.core.errors import StartupError
+from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Retirement
@@ -71,6 +73,18 @@ def test_a_password_is_kept_and_can_be_changed(tmp_path: Path) -> None:
     assert plan_cluster(tmp_path, password="two").cluster.password == "two"
     assert plan_cluster(tmp_path).cluster.password == "two"
     assert plan_cluster(tmp_path, password="").cluster.password == ""
+
+
+def test_the_newest_file_of_the_nodes_is_suggested_for_a_missing_one(tmp_path: Path) -> None:
+    plan = plan_on_free_ports(tmp_path, nodes=3, partitions=16)
+    for name, version in (("n1", 1), ("n2", 5), ("n3", 2)):
+        ring = replace(plan.cluster.ring, version=version)
+        write_cluster_file(tmp_path / name / "cluster.json", replace(plan.cluster, ring=ring))
+        (tmp_path / name / "identity.json").touch()
+    (tmp_path / "n3" / "cluster.json").write_text("damaged")
+    plan.cluster_path.unlink()
+    with pytest.raises(StartupError, match=r"n2/cluster\.json"):
+        _refuse_orphans(tmp_path)
 
 
 def test_no_cluster_is_made_over_nodes_that_lost_theirs(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
+    OwnAddresses,
     found_cluster,
     mark_served,
     read_cluster_file,
@@ -126,6 +127,22 @@ def test_a_cluster_file_gives_membership_by_name(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n2")
     assert identify(NodeConfiguration(), directory).identity == standing.identity
     directory.close()
+
+
+@pytest.mark.parametrize("in_directory", [False, True])
+def test_a_copied_cluster_file_does_not_give_a_node_the_addresses_of_another(
+    tmp_path: Path, in_directory: bool
+) -> None:
+    first, data = member(1), tmp_path / "n2"
+    peer = first.peer_address if in_directory else "127.0.0.1:7699"  # The ring may not have the move yet.
+    moved = OwnAddresses(first.client_address, first.http_address, peer)
+    copy = (data if in_directory else tmp_path) / "cluster.json"
+    write_cluster_file(copy, msgspec.structs.replace(cluster_of(2), addresses=moved))
+    configuration = NodeConfiguration(name="n2", cluster="" if in_directory else str(copy))
+    directory = DataDirectory.open(data)
+    standings = [begin(configuration, directory) for _ in range(2)]
+    directory.close()
+    assert [standing.own for standing in standings] == [member(2)] * 2
 
 
 def test_another_name_another_cluster_another_id_and_another_engine_are_refused(tmp_path: Path) -> None:

@@ -179,10 +179,20 @@ def _refuse_orphans(path: Path) -> None:
     if path.is_dir():
         orphans = sorted(entry.name for entry in path.iterdir() if (entry / "identity.json").exists())
         if orphans:
+            newest = max((path / name / "cluster.json" for name in orphans), key=_ring_version)
             raise StartupError(
                 f"{path} holds the data of {', '.join(orphans)} but no cluster.json; "
-                f"copy it back from {path / orphans[0] / 'cluster.json'}, or give another --data"
+                f"copy it back from {newest}, or give another --data"
             )
+
+
+def _ring_version(cluster_path: Path) -> int:
+    """0 if the file is missing or damaged. An older file may not list all nodes."""
+    try:
+        cluster = read_cluster_file(cluster_path)
+    except StartupError:
+        return 0
+    return 0 if cluster is None else cluster.ring.version
 
 
 def _refuse_changes(path: Path, has: Mapping[str, tuple[object, object]]) -> None:

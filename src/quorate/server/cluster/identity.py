@@ -104,7 +104,7 @@ def identify(configuration: NodeConfiguration, directory: DataDirectory, joined:
     # Kept in the data directory as well: a start without it, and nodes that join by that file, go by the present one.
     founding = cluster = msgspec.structs.replace(founding, password=configuration.password or founding.password)
     member = founding.ring.member(identity.number)
-    own = _reached(configuration, member, founding.addresses)
+    own = _reached(configuration, member, _remembered(founding, member))
     listen = _listen_addresses(configuration, own)
     moved = OwnAddresses(own.client_address, own.http_address, own.peer_address)
     warnings = _address_warnings(member, own)
@@ -214,7 +214,8 @@ def _resume(
     if member is None or member.id != identity.node_id:
         raise StartupError(
             f"data directory {path} belongs to node {identity.name} with id {identity.node_id}, which the cluster "
-            f"file does not know; give the --data directory that goes with this cluster file"
+            "file does not know. Check --data. If the file is a copy, it may be older than this node: use this "
+            "node's own cluster.json, or that of a member that has run since this node joined"
         )
     return cluster
 
@@ -253,7 +254,8 @@ def _found(
                 f"one of: {known}"
             )
     else:
-        cluster, name = given, configuration.name
+        # The file's last addresses are those of the node that wrote it.
+        cluster, name = msgspec.structs.replace(given, addresses=None), configuration.name
         if not name:
             known = ", ".join(member.name for member in given.ring.members)
             raise StartupError(f"a new node of a cluster file needs --name, one of: {known}")
@@ -314,6 +316,12 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
         configuration.secret,
         configuration.grace_s,
     )
+
+
+def _remembered(cluster: ClusterFile, member: Member) -> OwnAddresses | None:
+    """The last addresses in the cluster file, unless they are those of another member, whose file was copied."""
+    others = {other.peer_address for other in cluster.ring.members if other.number != member.number}
+    return None if cluster.addresses is None or cluster.addresses.peer in others else cluster.addresses
 
 
 def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
