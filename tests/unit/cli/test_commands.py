@@ -121,6 +121,14 @@ def test_exit_codes(
     assert bool(out) == (code in (0, 3))
 
 
+@pytest.mark.parametrize("arguments", [["show"], ["raise", "--yes"]])
+def test_level_explains_a_node_that_is_older_than_the_command(
+    node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], arguments: list[str]
+) -> None:
+    assert run(["level", *arguments, "--node", node(b"-ERR unknown command 'KV.LEVEL'\r\n").address]) == 1
+    assert "quorate members" in capfd.readouterr().err
+
+
 def test_get_writes_the_value_and_nothing_else(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:

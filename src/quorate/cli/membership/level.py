@@ -12,6 +12,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.inspection.problems import names_text
 from quorate.cli.output.tables import show_document, show_line
+from quorate.core.errors import CallerError
 
 
 @click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")
@@ -23,8 +24,7 @@ def level_command() -> None:
 @node_options
 def show_command(node: str, password: str | None, as_json: bool) -> None:
     """Show the feature level, and the highest level that each member supports."""
-    with Link(node, password) as link:
-        show_document(link.document("KV.LEVEL", "SHOW"), as_json, _print)
+    show_document(_ask(node, password, "SHOW"), as_json, _print)
 
 
 @level_command.command("raise")
@@ -40,9 +40,21 @@ def raise_command(yes: bool, node: str, password: str | None, as_json: bool) -> 
     if not yes and not click.confirm("Nodes cannot go back to an older version afterwards. Continue?", err=True):
         click.echo("The feature level was not changed.", err=True)
         return ERROR
-    with Link(node, password) as link:
-        show_document(link.document("KV.LEVEL", "RAISE", write=True), as_json, _print)
+    show_document(_ask(node, password, "RAISE"), as_json, _print)
     return OK
+
+
+def _ask(node: str, password: str | None, action: str) -> Any:
+    with Link(node, password) as link:
+        try:
+            return link.document("KV.LEVEL", action, write=action == "RAISE")
+        except CallerError as error:
+            if "unknown command" not in str(error):
+                raise
+            raise CallerError(
+                f"the node at {node} runs Quorate 0.1, so the cluster has feature level 1. Upgrade all nodes before "
+                "you raise it: `quorate members` shows their versions"
+            ) from None
 
 
 def _print(document: dict[str, Any]) -> None:

@@ -447,9 +447,9 @@ class Handshake:
             )
         raise self._refused(
             RefusalCode.WRONG_SECRET,
-            f"{claimant.name} and {ours.name} have no common secret. The secret of the cluster changed while one of "
-            "them was away: restart that one with --cluster FILE, a copy of the cluster.json of a node that is "
-            "connected",
+            f"{claimant.name} and {ours.name} have no common secret. If one was started with a wrong secret, correct "
+            "it. If the secret changed while one was away, restart that one with --cluster FILE, a copy of the "
+            "cluster.json of a connected node",
         )
 
     def _refused(self, code: RefusalCode, reason: str) -> HandshakeRefused:
