@@ -367,11 +367,8 @@ class Node:
         self.sweep = Sweep(ports, fence, view, peers, load, storage, filling, self.collector)
         ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
         self.register_votes = RegisterVotes(ports, view, peers, rings, storage, filling, ring_service.decisions)
-        self.greet, self.on_greeting, self.ask = (
-            self.incarnations.greet,
-            self.incarnations.on_greeting,
-            self.incarnations.ask,
-        )
+        self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
+        self.ask = self.incarnations.ask
         ring_service.on_ring = [self.anti_entropy.on_ring, self.sweep.on_ring]
         self.held_keys = HeldKeys(ports, fence, view, rings, storage, filling, self.missed.meet)
         self._staleness = Staleness(ports, fence, view, peers, storage, self.coordinator.far_copies)

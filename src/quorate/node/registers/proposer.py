@@ -140,8 +140,10 @@ class RegisterOperation:
             self._fail("unavailable", "the key has moved to other nodes; repeat the request")
             return
         self._sides = placement.sides or (placement.homes,)
-        if bucket.converting:  # Every replica must accept, so that none keeps a proposal that has lost.
-            self._sides = tuple([(member,) for member in placement.homes])
+        others = placement.other_homes
+        if bucket.converting:  # Every copy must accept, in every region: each is read as it is after the switch.
+            self._sides = tuple([(member,) for member in placement.keepers])
+            others = tuple([member for member in placement.keepers if member != coordinator.ports.number])
         if coordinator.fence.reason:
             self._fail("unavailable", f"this node is fenced: {coordinator.fence.reason}")
             return
@@ -150,9 +152,9 @@ class RegisterOperation:
         except (StorageError, Overloaded) as error:
             self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
             return
-        self._others = [member for member in placement.other_homes if coordinator.peers.connected(member)]
+        self._others = [member for member in others if coordinator.peers.connected(member)]
         if not is_majority(self._sides, [coordinator.ports.number, *self._others]):
-            self._lack(placement.other_homes)
+            self._lack(others)
         elif self._goes_on():
             self._propose(self._held.register, decided=False)
         elif self._changes_nothing():

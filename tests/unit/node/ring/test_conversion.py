@@ -266,6 +266,23 @@ def test_a_member_that_was_forced_out_does_not_bring_back_a_lost_proposal(confli
     assert cluster.shown(second, b"k") == (b"5" if rewritten else None)
 
 
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+def test_another_region_has_the_writes_that_were_decided_during_the_change(conflicts: str) -> None:
+    cluster = started(6, "none", regions=("eu", "us"))
+    cluster.put(1, b"other", b"v")
+    cluster.put(1, b"k", b"v")
+    cluster.stalled = True
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(100)
+    cluster.stalled = False
+    while cluster.mode(1) == "none":
+        written = b"%d" % cluster.world.now_ms
+        done = isinstance(cluster.put(1, b"k", written), PutResult)
+    cluster.world.run(100)
+    assert not done or {cluster.shown(node, b"k") for node in cluster.nodes} == {written}
+    assert len({cluster.shown(node, b"k") for node in cluster.nodes}) == 1
+
+
 class Writer:
     """A client that writes one key again and again, and knows what the key may hold."""
 
