@@ -26,7 +26,7 @@ KINDS = [*WRITABLE, "none"]
 class Cluster(MembershipCluster):
     def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
         defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
-        super().__init__(size, defaults=defaults, anti_entropy=not more, **more)
+        super().__init__(size, defaults=defaults, anti_entropy="options" not in more, **more)
         self.world.run(3_000)
         self.replicas, self.others = self.preference_list(KEY)
 
@@ -239,3 +239,30 @@ def test_the_python_client_states_the_age_of_a_repeat(waited_ms: int, outcome: s
     reply = cluster.do(1, b" ".join(words).decode())
     assert str(reply).startswith("UNKNOWN") == (outcome == "unknown")
     assert (cluster.values(1, KEY) == [b"later"]) == (outcome == "unknown")
+
+
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
+def test_a_region_without_its_replicas_refuses_removals_or_has_them_done_elsewhere(removal: str) -> None:
+    cluster = Cluster(10, "siblings", regions=("eu", "us"))
+    placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
+    fallback = placement.fallbacks[0]
+    cluster.do(fallback, "SET b:k v")
+    cluster.stop(*placement.replicas)
+    assert cluster.do(fallback, "SET b:k w") == b"OK"
+    refused = str(cluster.do(fallback, removal)).startswith("UNAVAILABLE")
+    cluster.resume(*placement.replicas)
+    assert [cluster.do(node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
+
+
+@pytest.mark.parametrize(
+    ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
+)
+def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str, move: str) -> None:
+    cluster = Cluster(5, "siblings")
+    replicas, (fallback, _) = cluster.preference_list(b"{k}a")
+    cluster.stop(*replicas)
+    cluster.do(fallback, write)
+    reply = str(cluster.do(fallback, move))
+    cluster.resume(*replicas)
+    assert cluster.do(fallback, "EXISTS b:{k}a") == 1
+    assert reply.startswith("UNKNOWN" if cluster.do(fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
