@@ -93,6 +93,22 @@ def restore_command(
     with ClusterLink(node, password) as link:
         restore_properties(backup.newest.cluster().buckets, source, target, empty, link)
         has_users = bool(link.question("KV.USERS"))
+    loader = _load(backup, source, target, node, password)
+    if source and not loader.count:
+        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
+    document = {
+        "id": backup.id,
+        "keys": loader.count,
+        "damaged_copies": loader.reader.damaged,
+        "too_large": loader.too_large,
+        "has_users": has_users,
+        "seconds": round(time.monotonic() - began, 1),
+    }
+    show_document(document, as_json, _print)
+
+
+def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str | None) -> _Loader:
+    """Send the records. If that stops halfway, say how to continue."""
     try:
         loader = _Loader(BackupReader(backup, source), target, Patience())
         try:
@@ -106,17 +122,7 @@ def restore_command(
             f"{Path(error.path).parent} out of the backup, and run the same command with --merge to use the other "
             "nodes' parts. Or choose another backup with --id"
         ) from error
-    if source and not loader.count:
-        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
-    document = {
-        "id": backup.id,
-        "keys": loader.count,
-        "damaged_copies": loader.reader.damaged,
-        "too_large": loader.too_large,
-        "has_users": has_users,
-        "seconds": round(time.monotonic() - began, 1),
-    }
-    show_document(document, as_json, _print)
+    return loader
 
 
 def _check(backup: Backup, incomplete: bool) -> None:

@@ -22,7 +22,7 @@ from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIO
 from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
-from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
+from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -65,8 +65,10 @@ def _changes_cells(request: GetRequest | PutRequest) -> bool:
     return isinstance(request, PutRequest) and bool(request.changes) and not request.condition
 
 
-def _is_plain(request: PutRequest) -> bool:
-    """Does it do no more than SET or DEL?"""
+def _is_plain_over_cells(request: PutRequest, record: Record) -> bool:
+    """True if `request` does no more than SET or DEL, and `record` holds a counter or a collection."""
+    if not record.cells or not has_names(record.cells):
+        return False
     return request.context is None and not request.operation and not request.content_type
 
 
@@ -338,16 +340,28 @@ class Coordinator:
         unseen_removal = self.is_unseen_removal(request, key) if request.delete or request.changes else False
         if unseen_removal and not (placement.coordinates and any(map(self.peers.usable, placement.others))):
             reply(self.lacks_replica(placement))
-            return
-        if request.changes or bucket.serialised:
+        elif request.changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
-            return
-        operation_id = request.operation
-        is_repeat = operation_id and request.repeated and request.age_ms != FIRST_ATTEMPT
-        if is_repeat and placement.coordinates and not caught_up:
+        elif request.repeated and not caught_up and repeats.needs_read(request, placement):
             then = partial(self._put_caught_up, request, reply)
             repeats.catch_up(self, bucket, placement, key, timeout_ms, reply, then)
-            return
+        else:
+            self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, unseen_removal)
+
+    def _put_value(
+        self,
+        request: PutRequest,
+        reply: PutReply,
+        bucket: BucketView,
+        placement: Placement,
+        key: bytes,
+        w: int,
+        timeout_ms: int,
+        first: FirstRound | None,
+        unseen_removal: bool,
+    ) -> None:
+        """Write a value or a tombstone in an always-writable bucket."""
+        operation_id = request.operation
         strict = bucket.is_strict(placement) or request.strict
         plan = self.plan(bucket, placement, w, strict)
         if isinstance(plan, Failure):
@@ -355,13 +369,7 @@ class Coordinator:
             return
         try:
             found = self.held(key, placement, plan)
-            if (
-                found[0] is not None
-                and found[0].cells
-                and has_names(found[0].cells)
-                and first is None
-                and _is_plain(request)
-            ):
+            if found[0] is not None and first is None and _is_plain_over_cells(request, found[0]):
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if operation_id else None

@@ -128,10 +128,8 @@ class PutOperation(PutTally):
         self.contested: list[Contested] = []
         self.on_contested: Callable[[list[Contested]], None] | None = None
         """Does the second round, if that is another one than of puts."""
-        self.uncertain_copies = 0
-        """Of those that hold the record, how many may lack what it was to replace."""
-        self.needs_replica = False
-        """It is a removal, and no replica with a complete copy has stored it yet (`core.removals`)."""
+        self.uncertain_copies = 0  # How many of the nodes that hold the record may lack what it was to replace.
+        self.needs_replica = False  # A removal that no replica with a complete copy has stored yet (`core.removals`).
         self.waits = False
         """W nodes hold the record, and it waits for those who know what it was to replace, or for other regions."""
         # Regions that have to confirm it before it is acknowledged, and those of them that get it later.

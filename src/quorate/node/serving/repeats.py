@@ -15,7 +15,7 @@ from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import FORGOTTEN
 from quorate.core.record import encode_record
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.put_operation import PutReply
 from quorate.node.storage.new_versions import Coordinated
@@ -25,6 +25,11 @@ from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
+
+
+def needs_read(request: PutRequest, placement: Placement) -> bool:
+    """True if this node must `catch_up` before it judges the repeat `request`."""
+    return request.operation != 0 and request.age_ms != FIRST_ATTEMPT and placement.coordinates
 
 
 def catch_up(
