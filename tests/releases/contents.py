@@ -40,6 +40,8 @@ class Contents:
         self._contexts = run_application(nodes, release, "store")
         self._values = run_application(nodes, release, "read")
         assert len(self._values) == 59 and len(self._values["carts/'siblings'"]) == 2
+        with nodes.redis(1) as db:
+            db.set("default:prefixed", "named with its bucket")
         if self.has_types:
             nodes.run(release, "user", "set", "shop", "--read", "carts", QUORATE_NEW_PASSWORD=USER_PASSWORD)
             with nodes.redis(1) as db:
@@ -60,6 +62,7 @@ class Contents:
     def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
         self.check_plain_values(nodes, client, node)
         with nodes.redis(node) as db:
+            assert db.get("default:prefixed") == b"named with its bucket"
             properties = json.loads(db.execute_command("KV.BUCKET", "sessions"))
             assert {name: properties[name] for name in SESSIONS} == SESSIONS
             for key, (writes, read, reply) in self._typed().items() if self.has_types else ():

@@ -340,6 +340,7 @@ class NodeProcess:
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
             backups=backups,
             memory=node.load.memory,
+            first_release_names=node.view.metadata.first_release_names,
         )
         http = HttpServer(
             node,

@@ -21,7 +21,6 @@ from quorate.api.resp.key_order import NO_KEYS
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.record import Context
 from quorate.core.store import Failure
 from quorate.data.fan_out import for_each
@@ -74,7 +73,7 @@ def _parts(connection: RespConnection, commands: list[list[bytes]], watching: bo
         if command is None or not command.first_key:
             continue
         try:
-            keys = [split_name(name) for name in command.keys(arguments)]
+            keys = [connection.key(name) for name in command.keys(arguments)]
         except CallerError:
             continue  # It fails by itself.
         for bucket, _ in keys:

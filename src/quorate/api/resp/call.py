@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
 from quorate.core.store import Failure
+from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 
 if TYPE_CHECKING:
@@ -38,6 +39,9 @@ class Call(Session):
     @property
     def connected(self) -> bool:
         return self.connection.open
+
+    def key(self, name: bytes) -> Key:
+        return self.connection.key(name)
 
     def reply(self, result: bytes | Failure) -> None:
         self.pending.fill(encoded(result))

@@ -158,12 +158,12 @@ class Command:
         if self.on_one_key:
             if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > connection.server.value_bytes_max):
                 kind = CHANGES
-            return Ticket(kind, [arguments[1]], frozenset(arguments[self.members]))
+            return Ticket(kind, [connection.present_name(arguments[1])], frozenset(arguments[self.members]))
         if self.lists:
             ticket = Ticket(kind, connection.key_order.names())
             ticket.runs_alone = True
             return ticket
-        return Ticket(kind, list(dict.fromkeys(self.keys(arguments))))
+        return Ticket(kind, list(dict.fromkeys([connection.present_name(name) for name in self.keys(arguments)])))
 
 
 class CommandTable:

@@ -39,6 +39,7 @@ from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.core import limits
 from quorate.core.errors import CallerError, Overloaded
+from quorate.core.keyspace import split_name
 from quorate.core.record import Context
 from quorate.core.store import Failure, Store
 from quorate.core.users import NOTHING, Account
@@ -87,7 +88,7 @@ class RespConnection:
         self.runs_alone = False  # Later commands wait: credentials are being judged, or a command on all keys runs.
         self.failed_logins = 0
         self.resp3 = False
-        self.client_release = first_release.UNKNOWN
+        self.client_release, self._former_names = first_release.UNKNOWN, server.first_release_names
         self.name, self.address = b"", ""
         self.pending: deque[PendingReply] = deque()  # Of commands whose replies have not left, oldest first.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking pops that have no reply yet, oldest first.
@@ -183,6 +184,18 @@ class RespConnection:
         self.pending.append(pending)
         pending.fill(body)
 
+    def present_name(self, name: bytes) -> bytes:
+        """The one name of the key that this client calls `name`."""
+        return first_release.present_name(name) if self._former_names else name
+
+    def key(self, name: bytes) -> Key:
+        """The key that this client calls `name`. Raises `CallerError`."""
+        return split_name(self.present_name(name))
+
+    def shown(self, names: list[bytes]) -> list[bytes]:
+        """The names of listed keys, as this client has to send them."""
+        return [first_release.former_name(name) for name in names] if self._former_names else names
+
     def time_left(self, limit: TimeLimit) -> int:
         """See `deadlines.time_left`."""
         return time_left(limit, self.waited_ms, self._age, self.server.clock)
@@ -237,6 +250,7 @@ class RespConnection:
         """Are these commands independent of each other? Then they do not wait for each other, nor for the node."""
         store = self.server.store
         self.unordered = unordered
+        self._former_names = self.server.first_release_names and not unordered  # Our clients send today's names.
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
         self.store = store if unordered else cast(Store, RetryingStore(self, store))
 
@@ -466,13 +480,13 @@ class RespConnection:
             self.reply(command.wrong_number())
         elif command.kind == NO_KEYS or self.unordered:
             self.start(command, arguments)
-        elif command.on_one_key and self.key_order.free(arguments[1]):
+        elif command.on_one_key and self.key_order.free(key := self.present_name(arguments[1])):
             self.start(command, arguments)
             pending = self.pending[-1]
             if pending.body is None:
-                pending.key = arguments[1]
+                pending.key = key
                 pending.kind = command.kind
-                self.key_order.alone[pending.key] = pending
+                self.key_order.alone[key] = pending
         else:
             run_in_order(self, command, arguments)
 

@@ -1,7 +1,10 @@
-"""Recognises the Python client of the first release, which needs rows of three elements from KV.GET.
+"""Keeps programs of the first release working: its Python client, and its names of keys.
 
-That client does not send its version. It starts each connection with a plain `KV.RING` or `KV.CLUSTER`, and gives
-each KV.GET a TIMEOUT. Later Python clients send `KV.CLUSTER UNORDERED`, and Redis libraries start with HELLO or CLIENT.
+In a cluster that was upgraded from that release, `default:x` is a second name of the key `x`.
+
+Its Python client needs rows of three elements from KV.GET. That client does not send its version. It starts each
+connection with a plain `KV.RING` or `KV.CLUSTER`, and gives each KV.GET a TIMEOUT. Later Python clients send
+`KV.CLUSTER UNORDERED`, and Redis libraries start with HELLO or CLIENT.
 
 `quorate get --node a,b --timeout-ms N` of the second release sends the same commands, and needs four elements. Only the
 TIMEOUT differs: people choose round numbers, and the client sends nine tenths of a time that it has computed.
@@ -12,6 +15,9 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp.options import NOT_SAID, TimeLimit
+from quorate.core.keyspace import DEFAULT_BUCKET, canonical_name, split_name
+
+_DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 UNKNOWN: Final = 0
 LATER: Final = 1
@@ -32,3 +38,13 @@ def after_get(client: int, limit: TimeLimit) -> int:
         return LATER
     chosen_by_hand = limit_ms % 50 == 0 and limit_ms % 9 != 0
     return client if chosen_by_hand else FIRST
+
+
+def present_name(name: bytes) -> bytes:
+    """Today's name of the key that the first release called `name`."""
+    return canonical_name(DEFAULT_BUCKET, name[len(_DEFAULT_PREFIX) :]) if name.startswith(_DEFAULT_PREFIX) else name
+
+
+def former_name(name: bytes) -> bytes:
+    """The inverse of `present_name`."""
+    return _DEFAULT_PREFIX + split_name(name)[1] if name.startswith(_DEFAULT_PREFIX) else name

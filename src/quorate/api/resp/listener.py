@@ -54,10 +54,11 @@ class RespListener:
         backups: Backups | None = None,
         memory: ClientMemory | None = None,
         logins: Logins | None = None,
+        first_release_names: bool = False,
     ) -> None:
         assert 0 < value_bytes_max < limits.COMMAND_BYTES_MAX, "a value must fit into a command"
-        self.commands = commands
-        self.store = store
+        self.commands, self.store = commands, store
+        self.first_release_names = first_release_names  # See `first_release`.
         self.backups = backups  # None: the store is in memory, or this is a test.
         self.clock = clock
         self.memory = memory or ClientMemory(clock)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.api.resp.server import RespServer
+from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session
 
 
@@ -47,3 +49,20 @@ def test_the_first_client_gets_three_elements(lines: tuple[str, ...]) -> None:
 )
 def test_other_clients_get_four(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 4
+
+
+def test_an_upgraded_cluster_keeps_the_names_of_the_first_release() -> None:
+    clients = Clients(3)
+    ports = clients.cluster.ports[1]
+    clients.servers[1] = RespServer(clients.cluster.nodes[1], ports, ports, first_release_names=True)
+    old, python = clients.client(), clients.client()
+    python.call("KV.CLUSTER", "UNORDERED")
+    assert old.together(("SET", "default:x", 1), ("INCR", "x"), ("GET", "default:x")) == [b"OK", 2, b"2"]
+    assert old.together(("MULTI",), ("INCR", "default:x"), ("INCR", "x"), ("EXEC",))[-1] == [3, 4]
+    assert old.call("EVAL", "return redis.call('INCR', KEYS[1])", 1, "default:x") == 5
+    assert old.call("KV.GET", "default:x")[1][0][0] == b"5"
+    assert python.together(("GET", "default:x"), ("SET", "default:y", "own")) == [None, b"OK"]
+    old.call("SET", "default:a:b", "colon")
+    names = sorted(old.call("KEYS", "*"))
+    assert names == [b"default:a:b", b"default:default:y", b"x"]
+    assert old.call("MGET", *names) == [b"colon", b"own", b"5"]

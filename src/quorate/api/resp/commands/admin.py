@@ -16,7 +16,7 @@ from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Comman
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.buckets import DEFAULTS
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, split_name
+from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.store import KeysPage, KeysRequest
 
@@ -28,7 +28,7 @@ _UNORDERED = b"UNORDERED"
 
 
 def kv_where(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, key = split_name(arguments[1])
+    bucket, key = connection.key(arguments[1])
     connection.store.where(bucket, key, connection.pending_reply().tell)
 
 

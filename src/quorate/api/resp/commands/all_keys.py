@@ -29,11 +29,12 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     options = parse_options(arguments, 2, SCAN_OPTIONS)
     pattern, type_name = options.get(b"MATCH", listing.ALL), options.get(b"TYPE", b"").decode("latin-1").lower()
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name)
-    return replies.array([replies.bulk(b"%d" % cursors.number_of(cursor, begin, owner)), replies.bulks(names)])
+    number = cursors.number_of(cursor, begin, owner)
+    return replies.array([replies.bulk(b"%d" % number), replies.bulks(call.connection.shown(names))])
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(await listing.names(call, KeyPattern(arguments[1])))
+    return replies.bulks(call.connection.shown(await listing.names(call, KeyPattern(arguments[1]))))
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
@@ -41,7 +42,8 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await listing.random_name(call), call.resp3)
+    name = await listing.random_name(call)
+    return replies.null(call.resp3) if name is None else replies.bulk(*call.connection.shown([name]))
 
 
 async def flush(call: Call, arguments: list[bytes]) -> bytes:

@@ -24,7 +24,6 @@ from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Com
 from quorate.api.resp.liveness import keep_alive
 from quorate.core.cells import LIST, SORTED_SET
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.store import Failure
 from quorate.core.users import EVERYTHING
 from quorate.data.keys import require_no_conflicts
@@ -65,7 +64,7 @@ class BlockedPop:
         self._command = command
         self._arguments = arguments
         self._names = arguments[1:-1]
-        self._keys = [split_name(name) for name in self._names]
+        self._keys = [connection.key(name) for name in self._names]
         self._kind = kind
         self._last = last
         self._ends_ms = self._server.clock.monotonic_ms() + 1000 * (timeout_s or _TIMEOUT_S_MAX)
@@ -215,7 +214,7 @@ def _blocking(name: str, kind: bytes, last: bool, which: str) -> Command:
     """The command, key [key …] and timeout"""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        keys = [split_name(key) for key in arguments[1:-1]]
+        keys = [connection.key(key) for key in arguments[1:-1]]
         require_no_conflicts(connection.store, keys, f"{name.upper()} needs", _WHY)
         try:
             timeout_s = float(arguments[-1])

@@ -13,7 +13,6 @@ from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.core.cells import values
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.limits import CELLS_MAX
 from quorate.data.glob import Token, compile_glob, matches
 from quorate.data.types import cells
@@ -25,14 +24,14 @@ _PATTERN_BYTES_MAX: Final = 1024
 
 def counting(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await cells.count(call, split_name(arguments[1]), kind))
+        return replies.integer(await cells.count(call, call.key(arguments[1]), kind))
 
     return run
 
 
 def containing(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        (found,) = await cells.contains(call, split_name(arguments[1]), kind, arguments[2:])
+        (found,) = await cells.contains(call, call.key(arguments[1]), kind, arguments[2:])
         return replies.integer(found)
 
     return run
@@ -44,7 +43,7 @@ def counting_common(kinds: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         keys = counted_keys(arguments, 1)
         limit = parse_options(arguments, 2 + len(keys), _LIMIT_OPTION).get(b"LIMIT", 0)
-        count = await cells.count_common(call, [split_name(name) for name in keys], kinds)
+        count = await cells.count_common(call, [call.key(name) for name in keys], kinds)
         return replies.integer(min(count, limit or count))
 
     return run
@@ -56,7 +55,7 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option
         count = count_of(arguments[:3] if with_values else arguments, -CELLS_MAX)
-        found = await cells.random_members(call, split_name(arguments[1]), kind, 1 if count is None else count)
+        found = await cells.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
         replies.check_size([member for member, _ in found])
@@ -85,7 +84,7 @@ def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) ->
         after = cursors.text_of(begin, owner).encode("latin-1")
         options = parse_options(arguments, 3, _CELL_SCAN)
         pattern, count = options.get(b"MATCH"), max(_PAGE_MIN, options.get(b"COUNT", 0))
-        page, last = await cells.page(call, split_name(arguments[1]), kind, after, count)
+        page, last = await cells.page(call, call.key(arguments[1]), kind, after, count)
         parts = []
         for member, value in values(page):
             if pattern is None or matches(pattern, member):

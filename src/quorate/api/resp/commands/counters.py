@@ -7,7 +7,6 @@ from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import WRITE
 from quorate.api.resp.options import INTEGER_MAX, float_amount, integer_amount
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.types import counters
 
 
@@ -16,13 +15,13 @@ def _add(sign: int) -> DataCommand:
         amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
         if amount > INTEGER_MAX:
             raise CallerError("decrement would overflow")
-        return replies.encode(await counters.add(call, split_name(arguments[1]), amount), call.resp3)
+        return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
     return run
 
 
 async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.encode(await counters.add(call, split_name(arguments[1]), float_amount(arguments[2])), call.resp3)
+    return replies.encode(await counters.add(call, call.key(arguments[1]), float_amount(arguments[2])), call.resp3)
 
 
 COMMANDS = [

@@ -13,7 +13,6 @@ from quorate.api.resp.options import flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.lifetimes import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
 
@@ -48,7 +47,7 @@ def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
     """`shown(expiry_ms, now_ms)` is the reply for a key that expires."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        expiry_ms = await expiry.get(call, split_name(arguments[1]))
+        expiry_ms = await expiry.get(call, call.key(arguments[1]))
         if expiry_ms is None:
             return replies.integer(_ABSENT)
         return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
@@ -60,7 +59,7 @@ def _expire(unit_ms: int, absolute: bool) -> DataCommand:
     most = (_UNIX_MS_MAX if absolute else TTL_MS_MAX) // unit_ms
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        key, conditions = split_name(arguments[1]), _conditions(arguments[3:])
+        key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
         expiry_ms = unit_ms * integer(arguments[2], "the lifetime", -most, most) + (0 if absolute else call.now_ms())
         return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
 
@@ -80,13 +79,13 @@ def _conditions(options: list[bytes]) -> int:
 
 
 async def persist(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await expiry.persist(call, split_name(arguments[1])))
+    return replies.integer(await expiry.persist(call, call.key(arguments[1])))
 
 
 async def getex(call: Call, arguments: list[bytes]) -> bytes:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
     now_ms = call.now_ms()
-    ttl_ms, key = ttl_of(parse_options(arguments, 2, _GETEX_OPTIONS), now_ms), split_name(arguments[1])
+    ttl_ms, key = ttl_of(parse_options(arguments, 2, _GETEX_OPTIONS), now_ms), call.key(arguments[1])
     if ttl_ms == BUCKET:
         return replies.optional(await strings.get(call, key), call.resp3)
     return replies.optional(await expiry.get_and_change(call, key, expiry_after(ttl_ms, now_ms)), call.resp3)

@@ -9,7 +9,6 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import flag, parse_options
-from quorate.core.keyspace import split_name
 from quorate.data.types import generic
 
 _GROUP: Final = "generic"
@@ -17,30 +16,30 @@ _COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": integer_option("DB", 0, 0),
 
 
 async def exists(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await generic.count_existing(call, [split_name(name) for name in arguments[1:]]))
+    return replies.integer(await generic.count_existing(call, [call.key(name) for name in arguments[1:]]))
 
 
 async def type_(call: Call, arguments: list[bytes]) -> bytes:
-    return b"+%b\r\n" % (await generic.type_of(call, split_name(arguments[1]))).encode()
+    return b"+%b\r\n" % (await generic.type_of(call, call.key(arguments[1]))).encode()
 
 
 async def del_(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await generic.delete(call, [split_name(name) for name in arguments[1:]]))
+    return replies.integer(await generic.delete(call, [call.key(name) for name in arguments[1:]]))
 
 
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
     """COPY source destination [DB 0] [REPLACE]"""
     overwrite = b"REPLACE" in parse_options(arguments, 3, _COPY_OPTIONS)
-    return replies.integer(await generic.copy(call, split_name(arguments[1]), split_name(arguments[2]), overwrite))
+    return replies.integer(await generic.copy(call, call.key(arguments[1]), call.key(arguments[2]), overwrite))
 
 
 async def rename(call: Call, arguments: list[bytes]) -> bytes:
-    await generic.rename(call, split_name(arguments[1]), split_name(arguments[2]))
+    await generic.rename(call, call.key(arguments[1]), call.key(arguments[2]))
     return replies.OK
 
 
 async def renamenx(call: Call, arguments: list[bytes]) -> bytes:
-    source, target = split_name(arguments[1]), split_name(arguments[2])
+    source, target = call.key(arguments[1]), call.key(arguments[2])
     return replies.integer(await generic.rename(call, source, target, overwrite=False))
 
 

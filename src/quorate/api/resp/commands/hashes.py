@@ -12,7 +12,6 @@ from quorate.api.resp.commands.collections import containing, counting, sampling
 from quorate.api.resp.options import float_amount, integer_amount
 from quorate.core.cells import HASH
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.types import hashes
 
 _GROUP: Final = "hash"
@@ -23,7 +22,7 @@ async def hset(call: Call, arguments: list[bytes]) -> bytes:
         name = arguments[0].decode().lower()
         raise CallerError(f"wrong number of arguments for '{name}' command: each field needs a value")
     fields = zip(arguments[2::2], arguments[3::2], strict=True)
-    return replies.integer(await hashes.assign(call, split_name(arguments[1]), fields))
+    return replies.integer(await hashes.assign(call, call.key(arguments[1]), fields))
 
 
 async def hmset(call: Call, arguments: list[bytes]) -> bytes:
@@ -32,47 +31,47 @@ async def hmset(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def hsetnx(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hashes.assign_if_absent(call, split_name(arguments[1]), arguments[2], arguments[3]))
+    return replies.integer(await hashes.assign_if_absent(call, call.key(arguments[1]), arguments[2], arguments[3]))
 
 
 async def hdel(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hashes.remove(call, split_name(arguments[1]), arguments[2:]))
+    return replies.integer(await hashes.remove(call, call.key(arguments[1]), arguments[2:]))
 
 
 def _add(parse: Callable[[bytes], float]) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        total = await hashes.add(call, split_name(arguments[1]), arguments[2], parse(arguments[3]))
+        total = await hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
         return replies.encode(total, call.resp3)
 
     return run
 
 
 async def hget(call: Call, arguments: list[bytes]) -> bytes:
-    (value,) = await hashes.get(call, split_name(arguments[1]), arguments[2:])
+    (value,) = await hashes.get(call, call.key(arguments[1]), arguments[2:])
     return replies.optional(value, call.resp3)
 
 
 async def hmget(call: Call, arguments: list[bytes]) -> bytes:
-    found = await hashes.get(call, split_name(arguments[1]), arguments[2:])
+    found = await hashes.get(call, call.key(arguments[1]), arguments[2:])
     replies.check_size(found)
     return replies.array([replies.optional(value, call.resp3) for value in found])
 
 
 async def hstrlen(call: Call, arguments: list[bytes]) -> bytes:
-    (value,) = await hashes.get(call, split_name(arguments[1]), arguments[2:])
+    (value,) = await hashes.get(call, call.key(arguments[1]), arguments[2:])
     return replies.integer(len(value or b""))
 
 
 async def hgetall(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.fields(await hashes.items(call, split_name(arguments[1])), call.resp3)
+    return replies.fields(await hashes.items(call, call.key(arguments[1])), call.resp3)
 
 
 async def hkeys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks([field for field, _ in await hashes.items(call, split_name(arguments[1]))])
+    return replies.bulks([field for field, _ in await hashes.items(call, call.key(arguments[1]))])
 
 
 async def hvals(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks([value for _, value in await hashes.items(call, split_name(arguments[1]))])
+    return replies.bulks([value for _, value in await hashes.items(call, call.key(arguments[1]))])
 
 
 _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)

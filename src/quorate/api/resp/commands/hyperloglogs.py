@@ -7,22 +7,21 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.core.keyspace import split_name
 from quorate.data.types import hyperloglogs
 
 _GROUP: Final = "hyperloglog"
 
 
 async def pfadd(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hyperloglogs.add(call, split_name(arguments[1]), arguments[2:]))
+    return replies.integer(await hyperloglogs.add(call, call.key(arguments[1]), arguments[2:]))
 
 
 async def pfcount(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hyperloglogs.count(call, [split_name(name) for name in arguments[1:]]))
+    return replies.integer(await hyperloglogs.count(call, [call.key(name) for name in arguments[1:]]))
 
 
 async def pfmerge(call: Call, arguments: list[bytes]) -> bytes:
-    target, *sources = [split_name(name) for name in arguments[1:]]
+    target, *sources = [call.key(name) for name in arguments[1:]]
     await hyperloglogs.merge(call, target, sources)
     return replies.OK
 

@@ -10,7 +10,6 @@ from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.types import lists
 
 _GROUP: Final = "list"
@@ -30,14 +29,14 @@ async def _index(call: Call, arguments: list[bytes]) -> int:
     try:
         return _signed(arguments[2], "the index")
     except CallerError:
-        if await lists.length(call, split_name(arguments[1])):
+        if await lists.length(call, call.key(arguments[1])):
             raise
         return INTEGER_MAX
 
 
 def _push(left: bool, only_existing: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await lists.push(call, split_name(arguments[1]), arguments[2:], left, only_existing))
+        return replies.integer(await lists.push(call, call.key(arguments[1]), arguments[2:], left, only_existing))
 
     return run
 
@@ -48,7 +47,7 @@ def _pop(left: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX) if counted else 1
-        taken = await lists.pop(call, split_name(arguments[1]), count, left)
+        taken = await lists.pop(call, call.key(arguments[1]), count, left)
         if not counted:
             return replies.optional(taken[0] if taken else None, call.resp3)
         return replies.null_array(call.resp3) if taken is None else replies.bulks(taken)
@@ -57,18 +56,18 @@ def _pop(left: bool) -> DataCommand:
 
 
 async def lset(call: Call, arguments: list[bytes]) -> bytes:
-    await lists.assign(call, split_name(arguments[1]), await _index(call, arguments), arguments[3])
+    await lists.assign(call, call.key(arguments[1]), await _index(call, arguments), arguments[3])
     return replies.OK
 
 
 async def ltrim(call: Call, arguments: list[bytes]) -> bytes:
-    await lists.trim(call, split_name(arguments[1]), _signed(arguments[2]), _signed(arguments[3]))
+    await lists.trim(call, call.key(arguments[1]), _signed(arguments[2]), _signed(arguments[3]))
     return replies.OK
 
 
 async def lrem(call: Call, arguments: list[bytes]) -> bytes:
     count = _signed(arguments[2], "the count")
-    return replies.integer(await lists.remove(call, split_name(arguments[1]), arguments[3], count))
+    return replies.integer(await lists.remove(call, call.key(arguments[1]), arguments[3], count))
 
 
 async def linsert(call: Call, arguments: list[bytes]) -> bytes:
@@ -76,20 +75,20 @@ async def linsert(call: Call, arguments: list[bytes]) -> bytes:
     where = arguments[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
         raise CallerError("syntax error; BEFORE or AFTER must follow the key")
-    key = split_name(arguments[1])
+    key = call.key(arguments[1])
     return replies.integer(await lists.insert(call, key, arguments[3], arguments[4], where == b"AFTER"))
 
 
 async def llen(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await lists.length(call, split_name(arguments[1])))
+    return replies.integer(await lists.length(call, call.key(arguments[1])))
 
 
 async def lindex(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await lists.get(call, split_name(arguments[1]), await _index(call, arguments)), call.resp3)
+    return replies.optional(await lists.get(call, call.key(arguments[1]), await _index(call, arguments)), call.resp3)
 
 
 async def lrange(call: Call, arguments: list[bytes]) -> bytes:
-    key = split_name(arguments[1])
+    key = call.key(arguments[1])
     return replies.bulks(await lists.elements(call, key, _signed(arguments[2]), _signed(arguments[3])))
 
 
@@ -99,7 +98,7 @@ async def lpos(call: Call, arguments: list[bytes]) -> bytes:
     rank, count = options.get(b"RANK", 1), options.get(b"COUNT")
     if not rank:
         raise CallerError("RANK can't be zero: it is 1 for the first match, and -1 for the last")
-    found = await lists.positions(call, split_name(arguments[1]), arguments[2], rank < 0, options.get(b"MAXLEN", 0))
+    found = await lists.positions(call, call.key(arguments[1]), arguments[2], rank < 0, options.get(b"MAXLEN", 0))
     found = found[abs(rank) - 1 :]
     if count is None:
         return replies.integer(found[0]) if found else replies.null(call.resp3)
@@ -111,7 +110,7 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
     ends = [text.upper() for text in arguments[3:]] or [b"RIGHT", b"LEFT"]
     if not {*ends} <= {b"LEFT", b"RIGHT"}:
         raise CallerError("syntax error; after the keys, LEFT or RIGHT must stand for each")
-    source, target = split_name(arguments[1]), split_name(arguments[2])
+    source, target = call.key(arguments[1]), call.key(arguments[2])
     return replies.optional(await lists.move(call, source, target, ends[0] == b"LEFT", ends[1] == b"LEFT"), call.resp3)
 
 

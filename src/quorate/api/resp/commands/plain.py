@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from quorate.api.resp import replies
 from quorate.api.resp.pending_replies import PendingReply
-from quorate.core.keyspace import split_name
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.strings import latest
@@ -41,7 +40,7 @@ class PendingSet(PendingReply):
 
 
 def get(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, key = split_name(arguments[1])
+    bucket, key = connection.key(arguments[1])
     pending = PendingGet(connection, connection.resp3)
     connection.pending.append(pending)
     connection.store.get(GetRequest(bucket, key), pending.on_result)
@@ -56,7 +55,7 @@ def set_or(general: Handler) -> Handler:
         if len(arguments) > 3 or size > connection.server.value_bytes_max:
             general(connection, arguments)
             return
-        bucket, key = split_name(arguments[1])
+        bucket, key = connection.key(arguments[1])
         connection.held_bytes += size
         pending = PendingSet(connection, connection.resp3, size)
         connection.pending.append(pending)

@@ -17,7 +17,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.kv import got
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
-from quorate.core.keyspace import canonical_name, check_tag, split_name
+from quorate.core.keyspace import canonical_name, check_tag
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.store import KeysPage, KeysRequest
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, begin = split_name(arguments[1])
+    bucket, begin = connection.key(arguments[1])
     check_tag(bucket, begin)
     options = parse_options(arguments, 2, _RANGE_OPTIONS)
     request = KeysRequest(
@@ -43,7 +43,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
 
     def on_page(page: KeysPage) -> None:
-        entries = [replies.bulk(canonical_name(bucket, key)) for key in page.keys]
+        entries = list(map(replies.bulk, connection.shown([canonical_name(bucket, key) for key in page.keys])))
         if request.values:
             entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
         pending.fill(b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries)))

@@ -14,7 +14,6 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.scripting.calls import call_command
 from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.limits import COMMAND_ARGUMENTS_MAX
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.runner import INTERLEAVED, atomically
@@ -35,7 +34,7 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
         if count > len(arguments) - 3:
             raise CallerError("Number of keys can't be greater than number of args")
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
-        keys = [split_name(name) for name in names]
+        keys = [call.key(name) for name in names]
         require_no_conflicts(call.store, keys, "scripts need", INTERLEAVED)
         digest = arguments[1].lower() if by_digest else _load(call.connection, arguments[1])
         source = scripts.body_of(digest) if by_digest else arguments[1]

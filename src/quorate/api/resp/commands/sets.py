@@ -9,44 +9,43 @@ from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
 from quorate.core.cells import SET
-from quorate.core.keyspace import split_name
 from quorate.data.types import cells, sets
 
 _GROUP: Final = "set"
 
 
 async def sadd(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sets.add(call, split_name(arguments[1]), arguments[2:]))
+    return replies.integer(await sets.add(call, call.key(arguments[1]), arguments[2:]))
 
 
 async def srem(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sets.remove(call, split_name(arguments[1]), arguments[2:]))
+    return replies.integer(await sets.remove(call, call.key(arguments[1]), arguments[2:]))
 
 
 async def smembers(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.members(map(replies.bulk, await sets.members(call, split_name(arguments[1]))), call.resp3)
+    return replies.members(map(replies.bulk, await sets.members(call, call.key(arguments[1]))), call.resp3)
 
 
 async def smismember(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.array(map(replies.integer, await cells.contains(call, split_name(arguments[1]), SET, arguments[2:])))
+    return replies.array(map(replies.integer, await cells.contains(call, call.key(arguments[1]), SET, arguments[2:])))
 
 
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
     count = count_of(arguments, 0)
-    taken = await sets.pop(call, split_name(arguments[1]), 1 if count is None else count)
+    taken = await sets.pop(call, call.key(arguments[1]), 1 if count is None else count)
     if count is None:
         return replies.optional(taken[0] if taken else None, call.resp3)
     return replies.members(map(replies.bulk, taken), call.resp3)
 
 
 async def smove(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sets.move(call, split_name(arguments[1]), split_name(arguments[2]), arguments[3]))
+    return replies.integer(await sets.move(call, call.key(arguments[1]), call.key(arguments[2]), arguments[3]))
 
 
 def _combining(combine: sets.Combine) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        found = await sets.combined(call, [split_name(name) for name in arguments[1:]], combine)
+        found = await sets.combined(call, [call.key(name) for name in arguments[1:]], combine)
         return replies.members(map(replies.bulk, found), call.resp3)
 
     return run
@@ -54,7 +53,7 @@ def _combining(combine: sets.Combine) -> DataCommand:
 
 def _storing(combine: sets.Combine) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        target, *keys = [split_name(name) for name in arguments[1:]]
+        target, *keys = [call.key(name) for name in arguments[1:]]
         return replies.integer(await sets.store_combined(call, target, keys, combine))
 
     return run

@@ -11,7 +11,6 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands import scores
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.types import sorted_sets
 
 _GROUP: Final = "sorted-set"
@@ -62,7 +61,7 @@ def _parse(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted
 def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, with_scores = _parse(arguments[2:], known, implied)
-        found = await sorted_sets.read(call, split_name(arguments[1]))
+        found = await sorted_sets.read(call, call.key(arguments[1]))
         return scores.members(chosen.of(found), with_scores, call.resp3)
 
     return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
@@ -71,7 +70,7 @@ def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Comma
 def _count(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse(arguments[2:], (), implied)
-        return replies.integer(len(chosen.of(await sorted_sets.read(call, split_name(arguments[1])))))
+        return replies.integer(len(chosen.of(await sorted_sets.read(call, call.key(arguments[1])))))
 
     return run
 
@@ -79,7 +78,7 @@ def _count(*implied: bytes) -> DataCommand:
 def _remove(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse(arguments[2:], (), implied)
-        return replies.integer(await sorted_sets.remove_range(call, split_name(arguments[1]), chosen))
+        return replies.integer(await sorted_sets.remove_range(call, call.key(arguments[1]), chosen))
 
     return run
 
@@ -87,7 +86,7 @@ def _remove(*implied: bytes) -> DataCommand:
 async def zrangestore(call: Call, arguments: list[bytes]) -> bytes:
     """ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]"""
     chosen, _ = _parse(arguments[3:], (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT), ())
-    target, source = split_name(arguments[1]), split_name(arguments[2])
+    target, source = call.key(arguments[1]), call.key(arguments[2])
     return replies.integer(await sorted_sets.store_range(call, target, source, chosen))
 
 

@@ -14,7 +14,6 @@ from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.core.cells import SORTED_SET
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.types import sorted_sets
 
 _GROUP: Final = "sorted-set"
@@ -36,7 +35,7 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("NX excludes XX, GT and LT")
     if conditions & IF_GREATER and conditions & IF_LESS:
         raise CallerError("GT and LT exclude each other")
-    key = split_name(arguments[1])
+    key = call.key(arguments[1])
     if b"INCR" in options:
         if len(given) > 2:
             raise CallerError("INCR option supports a single increment-element pair")
@@ -48,20 +47,20 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
 
 async def zincrby(call: Call, arguments: list[bytes]) -> bytes:
     amount = scores.score(arguments[2])
-    return _score(await sorted_sets.add(call, split_name(arguments[1]), arguments[3], amount), call.resp3)
+    return _score(await sorted_sets.add(call, call.key(arguments[1]), arguments[3], amount), call.resp3)
 
 
 async def zrem(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sorted_sets.remove(call, split_name(arguments[1]), arguments[2:]))
+    return replies.integer(await sorted_sets.remove(call, call.key(arguments[1]), arguments[2:]))
 
 
 async def zscore(call: Call, arguments: list[bytes]) -> bytes:
-    (score,) = await sorted_sets.scores(call, split_name(arguments[1]), arguments[2:])
+    (score,) = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
     return _score(score, call.resp3)
 
 
 async def zmscore(call: Call, arguments: list[bytes]) -> bytes:
-    found = await sorted_sets.scores(call, split_name(arguments[1]), arguments[2:])
+    found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
     return replies.array([_score(score, call.resp3) for score in found])
 
 
@@ -76,7 +75,7 @@ def _rank(reverse: bool) -> DataCommand:
         with_score = len(arguments) == 4
         if with_score and arguments[3].upper() != b"WITHSCORE":
             raise CallerError("syntax error; after the member, only WITHSCORE may stand")
-        found = await sorted_sets.read(call, split_name(arguments[1]))
+        found = await sorted_sets.read(call, call.key(arguments[1]))
         rank = found.rank(arguments[2])
         if rank is None:
             return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
@@ -92,7 +91,7 @@ def _pop(highest: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX) if counted else 1
-        entries = await sorted_sets.pop(call, split_name(arguments[1]), count, highest)
+        entries = await sorted_sets.pop(call, call.key(arguments[1]), count, highest)
         return scores.members(entries, True, call.resp3) if counted else scores.flat(entries, call.resp3)
 
     return run
@@ -107,7 +106,7 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, MIN or MAX must stand")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
     for name in names:
-        if entries := await sorted_sets.pop(call, split_name(name), count, end == b"MAX"):
+        if entries := await sorted_sets.pop(call, call.key(name), count, end == b"MAX"):
             return replies.array([replies.bulk(name), scores.pairs(entries, call.resp3)])
         await call.pause()  # There may be many keys, and the store may answer each immediately.
     return replies.null_array(call.resp3)

@@ -16,7 +16,6 @@ from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.lifetimes import TTL_MS_MAX
 from quorate.data.types import generic, strings
 
@@ -24,26 +23,26 @@ _GROUP: Final = "string"
 
 
 async def get(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await strings.get(call, split_name(arguments[1])), call.resp3)
+    return replies.optional(await strings.get(call, call.key(arguments[1])), call.resp3)
 
 
 async def mget(call: Call, arguments: list[bytes]) -> bytes:
-    found = await strings.get_many(call, [split_name(name) for name in arguments[1:]])
+    found = await strings.get_many(call, [call.key(name) for name in arguments[1:]])
     return replies.array([replies.optional(value, call.resp3) for value in found])
 
 
 async def strlen(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(len(await strings.get(call, split_name(arguments[1])) or b""))
+    return replies.integer(len(await strings.get(call, call.key(arguments[1])) or b""))
 
 
 async def getrange(call: Call, arguments: list[bytes]) -> bytes:
     first = integer(arguments[2], "the start", -INTEGER_MAX, INTEGER_MAX)
     last = integer(arguments[3], "the end", -INTEGER_MAX, INTEGER_MAX)
-    return replies.bulk(await strings.get_range(call, split_name(arguments[1]), first, last))
+    return replies.bulk(await strings.get_range(call, call.key(arguments[1]), first, last))
 
 
 async def digest(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(_digest(await strings.get(call, split_name(arguments[1]))), call.resp3)
+    return replies.optional(_digest(await strings.get(call, call.key(arguments[1]))), call.resp3)
 
 
 def _digest(value: bytes | None) -> bytes | None:
@@ -51,7 +50,7 @@ def _digest(value: bytes | None) -> bytes | None:
 
 
 async def set_(call: Call, arguments: list[bytes]) -> bytes:
-    key = split_name(arguments[1])
+    key = call.key(arguments[1])
     options = parse_options(arguments, 3, _SET_OPTIONS)
     ttl_ms = ttl_of(options, call.now_ms())
     given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
@@ -75,18 +74,18 @@ def _test(options: dict[bytes, Any]) -> strings.Test | None:
 
 
 async def setnx(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await strings.put(call, split_name(arguments[1]), arguments[2], condition=IF_ABSENT))
+    return replies.integer(await strings.put(call, call.key(arguments[1]), arguments[2], condition=IF_ABSENT))
 
 
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
     ttl_s = integer(arguments[2], "the lifetime (seconds)", 1, TTL_S_MAX)
-    await strings.put(call, split_name(arguments[1]), arguments[3], 1000 * ttl_s)
+    await strings.put(call, call.key(arguments[1]), arguments[3], 1000 * ttl_s)
     return replies.OK
 
 
 async def psetex(call: Call, arguments: list[bytes]) -> bytes:
     ttl_ms = integer(arguments[2], "the lifetime (ms)", 1, TTL_MS_MAX)
-    await strings.put(call, split_name(arguments[1]), arguments[3], ttl_ms)
+    await strings.put(call, call.key(arguments[1]), arguments[3], ttl_ms)
     return replies.OK
 
 
@@ -94,7 +93,7 @@ async def mset(call: Call, arguments: list[bytes]) -> bytes:
     """If a key is named twice, its last value counts."""
     if len(arguments) % 2 == 0:
         raise CallerError("wrong number of arguments for 'mset' command: each key needs a value")
-    await strings.put_many(call, dict(zip(map(split_name, arguments[1::2]), arguments[2::2], strict=True)))
+    await strings.put_many(call, dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True)))
     return replies.OK
 
 
@@ -111,27 +110,27 @@ async def msetnx(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def getset(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await strings.exchange(call, split_name(arguments[1]), arguments[2]), call.resp3)
+    return replies.optional(await strings.exchange(call, call.key(arguments[1]), arguments[2]), call.resp3)
 
 
 async def getdel(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await strings.exchange(call, split_name(arguments[1]), None), call.resp3)
+    return replies.optional(await strings.exchange(call, call.key(arguments[1]), None), call.resp3)
 
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
     """DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"""
     test = _test(parse_options(arguments, 2, _COMPARISONS))
-    key = split_name(arguments[1])
+    key = call.key(arguments[1])
     return replies.integer(await (generic.delete(call, [key]) if test is None else strings.delete_if(call, key, test)))
 
 
 async def append(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await strings.append(call, split_name(arguments[1]), arguments[2]))
+    return replies.integer(await strings.append(call, call.key(arguments[1]), arguments[2]))
 
 
 async def setrange(call: Call, arguments: list[bytes]) -> bytes:
     offset = integer(arguments[2], "the offset", 0, INTEGER_MAX)
-    return replies.integer(await strings.set_range(call, split_name(arguments[1]), offset, arguments[3]))
+    return replies.integer(await strings.set_range(call, call.key(arguments[1]), offset, arguments[3]))
 
 
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}

@@ -24,7 +24,6 @@ from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.queued_commands import Transaction
 from quorate.core import limits
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.data.transactions.runner import watch
 
 if TYPE_CHECKING:
@@ -72,7 +71,7 @@ def _discard(connection: RespConnection, arguments: list[bytes]) -> None:
 async def _watch(call: Call, arguments: list[bytes]) -> bytes:
     """The next EXEC does nothing if one of these keys is written until then."""
     watched = call.connection.watched
-    keys = [key for key in dict.fromkeys(map(split_name, arguments[1:])) if key not in watched]
+    keys = [key for key in dict.fromkeys(map(call.key, arguments[1:])) if key not in watched]
     if len(watched) + len(keys) > limits.WATCHED_KEYS_MAX:
         raise CallerError(f"a client watches at most {limits.WATCHED_KEYS_MAX} keys; UNWATCH forgets them")
     watched.update(await watch(call, keys))

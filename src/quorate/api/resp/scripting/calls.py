@@ -8,7 +8,6 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
 from quorate.core import steps
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.limits import ISOLATED_KEYS_MAX
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
@@ -44,7 +43,7 @@ def _call(call: Call, arguments: list[bytes], read_only: bool) -> bytes:
         return replies.error("ERR", "This Redis command is not allowed from script")
     if read_only and "write" in command.flags:
         return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
-    if command.first_key and call.workspace.lacks([split_name(key) for key in command.keys(arguments)]):
+    if command.first_key and call.workspace.lacks([call.key(key) for key in command.keys(arguments)]):
         return _AGAIN
     return steps.immediately(execute(call, command, arguments))
 
@@ -63,4 +62,4 @@ def _keys(call: Call, text: bytes) -> bytes:
     names = call.workspace.listing(
         (call.account.name, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
     )
-    return _AGAIN if names is None else replies.bulks(names)
+    return _AGAIN if names is None else replies.bulks(call.connection.shown(names))
