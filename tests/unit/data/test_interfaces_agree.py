@@ -10,6 +10,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -193,3 +194,33 @@ def test_alone_over_http_and_in_python(ttl: int, conflicts: str, monkeypatch: py
         address, member = f"127.0.0.1:{listening.getsockname()[1]}", vars(small_cluster)["member"]
         monkeypatch.setattr(small_cluster, "member", lambda *given: replace(member(*given), client_address=address))
         runner.run(compare_with_clients(Node(ttl, conflicts), listening, Random(f"{ttl} {conflicts}")))
+
+
+@pytest.mark.parametrize(
+    "command", ["APPEND b:k 1", "SETRANGE b:k 0 2", "SET b:k 2 KEEPTTL", "RENAME b:k b:new", "COPY b:k b:new"]
+)
+@pytest.mark.parametrize("conflicts", ["none", "siblings"])
+@pytest.mark.parametrize(("lifetime", "ttl"), [("TTL b:k", 33), ("EXPIRE b:k 33", 23), ("PERSIST b:k", -1)])
+def test_a_write_restarts_the_buckets_ttl_and_keeps_a_lifetime_of_the_keys_own(
+    command: str, conflicts: str, lifetime: str, ttl: int
+) -> None:
+    node = Node(33, conflicts)
+    node.redis.call("SET", "b:k", 1)
+    node.redis.call(*lifetime.split())
+    node.cluster.world.run(10_000)
+    node.redis.call(*command.split())
+    assert node.redis.call("TTL", "b:new" if "new" in command else "b:k") == ttl
+
+
+@pytest.mark.parametrize("write", ["'HINCRBY', KEYS[1], 'n', 1", "'INCR', KEYS[1]", "'RPUSH', KEYS[1], 'e'"])
+@pytest.mark.parametrize("prolongs", [False, True])
+def test_a_script_is_atomic_against_the_expiry_of_its_key(write: str, prolongs: bool) -> None:
+    """Whenever the key expires, each count follows the previous one or starts again, and the key has a lifetime."""
+    cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True))
+    client = ClusterClient(cluster, server_of(cluster, 1))
+    renews = "n % 3 == 1" if prolongs else "n == 1"
+    script = f"local n = redis.call({write}) if {renews} then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n"
+    for lifetime_ms in range(10, 30):
+        counts = [client.call("EVAL", script, 1, f"b:{lifetime_ms}", lifetime_ms) for _ in range(12)]
+        assert all(after in (before + 1, 1) for before, after in pairwise(counts)), counts
+        assert client.call("PTTL", f"b:{lifetime_ms}") != -1

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE, assigned_again, cells_of
-from quorate.core.changes import ADD, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
+from quorate.core.cells import COUNTER, EXPIRY, assigned_again, cells_of
+from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.core.limits import CHANGES_MAX
-from quorate.core.numbers import number_of
-from quorate.core.record import Cells, Record, Sibling
+from quorate.core.record import Cells, Record
 from quorate.core.store import GetResult, PutRequest, got
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET, expiry_after, ttl_until
+from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 
 
 class Draft(NamedTuple):
@@ -39,7 +38,8 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     if not got(record, 0, now_ms).found:
         return Draft(record, written=True, replaced=True)
     if not request.changes:
-        return Draft(record, written=True, replaced=True, expiry_ms=expiry_after(request.ttl_ms, now_ms))
+        expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
+        return Draft(record, written=True, replaced=True, expiry_ms=expiry_ms)
     names = []
     for change in request.changes:
         if change.action in (CLEAR, EXCHANGE):
@@ -54,8 +54,8 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     return draft._replace(record=record, written=True, cells=draft.cells.union(names))
 
 
-def put_of(key: Key, draft: Draft, found: GetResult, own_expiry_ms: int, now_ms: int) -> PutRequest | None:
-    """The put that changes `found`, whose own expiry is given, into the draft. None: there is nothing to write."""
+def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest | None:
+    """The put that changes `found` into the draft. None: there is nothing to write."""
     after = got(draft.record, 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
@@ -65,9 +65,10 @@ def put_of(key: Key, draft: Draft, found: GetResult, own_expiry_ms: int, now_ms:
         if changes is not None:
             return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
         if expiry_ms == BUCKET:
-            expiry_ms = own_expiry_ms
+            expiry_ms = found.own_expiry_ms
     if after.collection is None:
-        return _string_put(key, after.siblings[-1], expiry_ms, now_ms)
+        string = after.siblings[-1]
+        return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
     assigned = [Change(ASSIGN, name, value) for name, value in assigned_again(after.collection.cells)]
     return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
 
@@ -78,22 +79,13 @@ def _edits(draft: Draft, after: GetResult) -> list[Change] | None:
         return None
     if after.collection is not None:
         return [_cell_change(after.collection.cells, name) for name in sorted(draft.cells)]
-    # Beside additions, an expiry would miss the number that they are added to.
+    # On a node of an older release, an expiry beside additions would miss the number that they are added to.
     return None if draft.additions and draft.expiry_ms != BUCKET else list(draft.additions)
 
 
 def _cell_change(cells: Cells, name: bytes) -> Change:
     found = cells_of(cells, name)
     return Change(ASSIGN, *next(assigned_again(found))) if found else Change(REMOVE, name)
-
-
-def _string_put(key: Key, string: Sibling, expiry_ms: int, now_ms: int) -> PutRequest:
-    """Prefers changes, which carry an absolute expiry. A ttl would end later by the time that the commit takes."""
-    if expiry_ms > 0 and not string.content_type:
-        return PutRequest(*key, changes=(*DELETE, Change(EXCHANGE, b"", string.value), *_expiring(expiry_ms)))
-    if expiry_ms > 0 and string.content_type == NUMBER_TYPE and isinstance(number := number_of(string.value), int):
-        return PutRequest(*key, changes=(*DELETE, Change(ADD, COUNTER, number), *_expiring(expiry_ms)))
-    return PutRequest(*key, string.value, string.content_type, ttl_ms=ttl_until(expiry_ms, now_ms))
 
 
 def _expiring(expiry_ms: int) -> tuple[Change, ...]:

@@ -18,7 +18,8 @@ from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
-from quorate.core.record import Actor, Cell, Record
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.record import Actor, Record
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import (
     Failure,
@@ -31,9 +32,10 @@ from quorate.core.store import (
     LifetimeResult,
     PutRequest,
     PutResult,
+    got,
+    record_of,
 )
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET, own_expiry
 from quorate.data.transactions.drafts import Draft, put_of, recorded
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -74,7 +76,7 @@ class Workspace:
         puts = []
         for key, draft in self._drafts.items():
             found = self.reads[key]
-            if draft.written and (put := put_of(key, draft, found, own_expiry(self, key[0], found), self._now_ms)):
+            if draft.written and (put := put_of(key, draft, found, self._now_ms)):
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
         return puts
 
@@ -150,12 +152,11 @@ class Workspace:
             return Failure("caller", "the key was not read")
         draft = self._drafts.get(key)
         if draft is None:
-            found = self.reads[key]
-            draft = self._drafts[key] = Draft(
-                _record_of(found, own_expiry(self, key[0], found)), False, not found.found
-            )
+            record = record_of(self.reads[key])
+            # The key may have expired since it was read.
+            draft = self._drafts[key] = Draft(record, replaced=not got(record, 0, self._now_ms).found)
         ttl_ms = 1000 * self.bucket_properties(request.bucket).ttl
-        value = RegisterValue(self._next_event, self, request.key, draft.record, ttl_ms)
+        value = RegisterValue(self._next_event, self, request.key, draft.record, ttl_ms, FEATURE_LEVEL_MAX)
         result = value.apply(request)
         if isinstance(request, PutRequest) and value.dot is not None:
             for before in self._savepoints:
@@ -165,17 +166,3 @@ class Workspace:
 
     def _next_event(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)
-
-
-def _record_of(found: GetResult, own_expiry_ms: int) -> Record | None:
-    """A record that reads as `found`."""
-    clock, collection = found.context.clock, found.collection
-    if not clock:
-        return None
-    if collection is None:
-        return Record(clock, found.siblings)
-    cells = collection.cells
-    if collection.expiry_ms:
-        expiry_ms = -collection.expiry_ms if own_expiry_ms == BUCKET else collection.expiry_ms
-        cells = (Cell(EXPIRY, *cells[0].dot, collection.time, expiry_ms), *cells)
-    return Record(clock, [], cells)

@@ -13,7 +13,7 @@ from quorate.core.record import Context
 from quorate.core.store import GetResult, PutRequest
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET, carried_expiry, ttl_until
+from quorate.data.lifetimes import BUCKET, string_put
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.types import strings
 
@@ -85,13 +85,14 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
 
 def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
     """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
-    expiry_ms = carried_expiry(session.store, source[0], found, target[0])
+    expiry_ms = found.own_expiry_ms
+    if expiry_ms == BUCKET and source[0] != target[0] and not session.store.bucket_properties(target[0]).ttl:
+        # The source bucket's ttl was to end this value, and no ttl takes its place.
+        expiry_ms = (found.collection or found.siblings[-1]).expiry_ms or BUCKET
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"
-        return PutRequest(
-            *target, string.value, string.content_type, seen, ttl_ms=ttl_until(expiry_ms, session.now_ms())
-        )
+        return string_put(target, string.value, string.content_type, expiry_ms, session.now_ms(), seen)
     changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.cells)]
     if seen is None:
         changes.insert(0, Change(CLEAR, changes[0].name))

@@ -14,7 +14,6 @@ from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.sorted_sets import SortedSet
 from quorate.core.store import Failure
 from quorate.data.keys import Key
-from quorate.data.lifetimes import own_expiry
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import cells, expiry, lists, sorted_sets
@@ -46,7 +45,7 @@ async def peek(session: Session, key: Key, kind: bytes, last: bool) -> Element |
         assert isinstance(value, bytes), "elements are assigned"
     else:
         score, value = (max if last else min)(SortedSet(held).entries())
-    return Element(key, kind, last, value, score, own_expiry(session.store, key[0], found))
+    return Element(key, kind, last, value, score, found.own_expiry_ms)
 
 
 async def take(session: Session, element: Element) -> None:

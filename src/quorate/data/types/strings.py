@@ -19,7 +19,7 @@ from quorate.core.record import Sibling
 from quorate.core.store import GetResult, KeyStore, PutRequest
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET, carried_expiry, expiry_after, ttl_until
+from quorate.data.lifetimes import BUCKET, expiry_after, string_put, ttl_until
 from quorate.data.session import Session
 from quorate.data.transactions.runner import read_modify_write
 from quorate.data.types import cells
@@ -135,8 +135,11 @@ async def _put_after_read(session: Session, key: Key, value: bytes, options: Set
     old = _value(session, found) if options.get or options.test else None
     if (options.condition == IF_PRESENT and not found.found) or (options.test and not options.test(old)):
         return old if options.get else False
-    ttl_ms = _kept_ttl(session, key, found) if options.keep_lifetime else options.ttl_ms
-    return await (exchange if options.get else put)(session, key, value, ttl_ms)
+    now_ms = session.now_ms()
+    expiry_ms = found.own_expiry_ms if options.keep_lifetime else expiry_after(options.ttl_ms, now_ms)
+    if options.get:
+        return await exchange(session, key, value, ttl_until(expiry_ms, now_ms))
+    return (await session.put(string_put(key, value, "", expiry_ms, now_ms))).done
 
 
 @read_modify_write
@@ -168,7 +171,7 @@ async def set_range(session: Session, key: Key, offset: int, patch: bytes) -> in
 
 @read_modify_write
 async def _edit(session: Session, key: Key, edit: Callable[[bytes], bytes], creates: bool) -> int:
-    """Keeps the lifetime and the content type. `creates`: also write if the key is absent."""
+    """Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent."""
     found = await session.get_before_write(key)
     old = _value(session, found)
     value = edit(old or b"")
@@ -177,12 +180,8 @@ async def _edit(session: Session, key: Key, edit: Callable[[bytes], bytes], crea
         content_type = found.siblings[-1].content_type if found.siblings else ""
         if content_type == NUMBER_TYPE:
             content_type = ""  # An edited number is unlikely to be JSON.
-        await session.put(PutRequest(*key, value, content_type, found.context, ttl_ms=_kept_ttl(session, key, found)))
+        await session.put(string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), found.context))
     return len(value)
-
-
-def _kept_ttl(session: Session, key: Key, found: GetResult) -> int:
-    return ttl_until(carried_expiry(session.store, key[0], found, key[0]), session.now_ms())
 
 
 def _check(session: Session, key: Key, value: bytes, conditional: bool) -> None:
