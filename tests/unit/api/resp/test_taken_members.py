@@ -65,7 +65,7 @@ def test_a_job_whose_worker_got_no_answer_is_not_kept_from_others() -> None:
         queue.cluster.world.run(1)
     assert queue.server.database.taken == {split_name(b"jobs"): {b"z" + queue.names[0]}}
     queue.cluster.muted = {2, 3}
-    assert str(worker.receive()).startswith("UNKNOWN")
+    assert str(worker.receive()).startswith("UNAVAILABLE")
     assert queue.server.database.taken == {}
     queue.cluster.muted = set()
-    assert other.call("ZCARD", "jobs") == 4, "it was removed where the write has arrived"
+    assert other.call("ZCARD", "jobs") == 5, "a removal reads first, so nothing was written"
