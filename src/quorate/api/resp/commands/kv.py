@@ -35,7 +35,6 @@ from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
 from quorate.core.limits import REPLICAS_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, Failure, GetRequest, GetResult, PutRequest, PutResult
@@ -92,7 +91,7 @@ def _sibling(sibling: Sibling) -> bytes:
 
 
 def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, key = split_name(arguments[1])
+    bucket, key = connection.key(arguments[1])
     if len(arguments) == 2:
         request = GetRequest(bucket, key)
     else:
@@ -120,7 +119,7 @@ def _answered_in_first_form(connection: RespConnection, request: GetRequest, lim
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, key = split_name(arguments[1])
+    bucket, key = connection.key(arguments[1])
     value = arguments[2]
     if len(value) > connection.server.value_bytes_max:
         connection.server.database.check_value(value)
@@ -152,7 +151,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket, key = split_name(arguments[1])
+    bucket, key = connection.key(arguments[1])
     options = parse_options(arguments, 2, _DEL_OPTIONS)
     limit = options.get(b"TIMEOUT", NO_LIMIT)
     condition, context = _condition(connection, bucket, options)
