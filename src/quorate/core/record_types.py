@@ -18,7 +18,7 @@ from quorate.core.limits import (
     ENDED_MAX,
     REGISTER_OPERATIONS_MAX,
 )
-from quorate.core.ranges import COUNT_MAX, Amount, Body, Count, Hash
+from quorate.core.ranges import COUNT_MAX, Amount, Body, Count, Hash, Number
 
 Actor = Annotated[int, Meta(ge=1)]
 """member number (16 bits) ‖ epoch (48 bits): one incarnation of one store, as far as it can vouch for its own
@@ -166,6 +166,25 @@ NO_BALLOT: Final = Ballot()
 """Of a record that was written before its bucket was one without conflicts, or comes from a backup."""
 
 
+class Receipt(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The result of a forwarded write (`core.receipts`)."""
+
+    number: Count
+    attempt: Count
+    reply: Body
+    """An encoded `PutResult`. Empty: this attempt was refused."""
+
+
+class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The receipts of one member that forwards writes."""
+
+    member: Number
+    incarnation: Count
+    floor: Count
+    """The member has finished its writes with lower numbers."""
+    receipts: tuple[Receipt, ...]
+
+
 class Register(Record, frozen=True):
     """The record of a key in a bucket without conflicts. Decoded as a `Record`, it has no ballot."""
 
@@ -174,6 +193,8 @@ class Register(Record, frozen=True):
     """The operation ids of the last writes, to recognise repeated ones."""
     refused: Operations = ()
     """Repeated writes whose condition was not met. An earlier attempt that arrives late must not be done."""
+    senders: tuple[Sender, ...] = ()
+    """From feature level 2. It is not encoded while it is empty."""
 
 
 CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX

@@ -17,7 +17,7 @@ when it arrives.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from msgspec.structs import replace
 
@@ -45,9 +45,11 @@ from quorate.core.keyspace import key_hash
 from quorate.core.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.core.ports import Clock
+from quorate.core.receipts import Receipts
 from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
-from quorate.core.registers import operations_of, refused_by, shortened
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult, got
+from quorate.core.record_types import Sender
+from quorate.core.registers import operations_of, refused_by, senders_of, shortened
+from quorate.core.store import Delivery, Failure, GetRequest, GetResult, PutRequest, PutResult, got
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
@@ -62,8 +64,10 @@ class RegisterValue:
         "_clock",
         "_name",
         "_next_event",
+        "_receipts",
         "_refused_before",
         "_rules",
+        "_senders",
         "dot",
         "operations",
         "record",
@@ -81,16 +85,44 @@ class RegisterValue:
         self.record = base
         self.operations = operations_of(base)
         self.refused = self._refused_before = refused_by(base)
+        self._senders = senders_of(base)
+        self._receipts: Receipts | None = None
+        """Unpacked when a forwarded write needs them."""
         self.dot: Dot | None = None
         """Of the last event; None: the value was not changed."""
 
     @property
     def changed(self) -> bool:
         """Is there anything to store?"""
+        if self._receipts is not None and self._receipts.changed:
+            return True
         return self.dot is not None or self.refused != self._refused_before
+
+    def senders(self, members: Container[int]) -> tuple[Sender, ...]:
+        """The receipts to store."""
+        return self._senders if self._receipts is None else self._receipts.stored(members)
 
     def apply(self, request: Request) -> Result:
         """Do what `request` asks for, or say why not."""
+        if isinstance(request, PutRequest) and request.delivery is not None:
+            return self._apply_once(request, request.delivery)
+        return self._apply(request)
+
+    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+        if self._receipts is None:
+            self._receipts = Receipts(self._senders)
+        earlier = self._receipts.earlier(delivery)
+        if earlier is not None:
+            return earlier
+        result = self._apply(request)
+        assert not isinstance(result, GetResult), "a put has the result of a put"
+        if delivery.attempt and self.record is None:
+            self._write(b"", "", TOMBSTONE, 0)  # A receipt needs a record.
+        if delivery.attempt or self.changed:
+            self._receipts.note(delivery, request, result)
+        return result
+
+    def _apply(self, request: Request) -> Result:
         if self.record is not None and has_expired(self.record, self._clock.wall_ms()) and _is_a_clients(request):
             self._write(b"", "", TOMBSTONE, 0)
         try:

@@ -46,7 +46,7 @@ from quorate.core.record import (
     in_order,
     refuse_contradictions,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, Register
+from quorate.core.record_types import NO_BALLOT, Ballot, Register, Sender
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
@@ -57,13 +57,20 @@ CLOCK_ENTRIES_MAX: Final = 64
 
 
 def encode_register(
-    record: Record, ballot: Ballot, operations: tuple[int, ...] = (), refused: tuple[int, ...] = ()
+    record: Record,
+    ballot: Ballot,
+    operations: tuple[int, ...] = (),
+    refused: tuple[int, ...] = (),
+    senders: tuple[Sender, ...] = (),
 ) -> bytes:
     """The canonical bytes of `record` with this ballot, after the writes `operations`, and others that were refused."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
-    return _encode(Register(clock, aliased(clock, record.siblings), record.cells, ballot, operations, refused))
+    siblings = aliased(clock, record.siblings)
+    if not senders:
+        return _encode([clock, siblings, record.cells, ballot, operations, refused])
+    return _encode(Register(clock, siblings, record.cells, ballot, operations, refused, senders))
 
 
 def shortened(record: Record) -> Record:
@@ -160,6 +167,10 @@ def operations_of(record: Record | None) -> tuple[int, ...]:
 
 def refused_by(record: Record | None) -> tuple[int, ...]:
     return record.refused if isinstance(record, Register) else ()
+
+
+def senders_of(record: Record | None) -> tuple[Sender, ...]:
+    return record.senders if isinstance(record, Register) else ()
 
 
 class Majority:

@@ -20,7 +20,7 @@ from quorate.core.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
-from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Reason, Small, Text, WaitMs
+from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
 from quorate.core.record_types import Lifetime
 from quorate.core.ring.ring import Ring
@@ -41,6 +41,20 @@ AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
 """The age of a write that is marked as repeated because repeats may follow much later."""
+
+
+class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies a register write that a node forwards and may repeat (`core.receipts`). From feature level 2."""
+
+    member: Number
+    incarnation: Count
+    number: Count
+    floor: Count
+    """The lowest number of this member's writes of the key that have no reply yet."""
+    ring_version: Count
+    """At the first attempt."""
+    attempt: Count = 0
+    """How many earlier attempts may have been done."""
 
 
 class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -85,6 +99,8 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
     """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
+    delivery: Delivery | None = None
+    """Set by the node that forwards it."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -351,7 +351,8 @@ class RegisterOperation:
             ballot = self._held.ballot
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
-        body = encode_register(value.record, ballot, value.operations, value.refused)
+        senders = value.senders(self._coordinator.view.names)
+        body = encode_register(value.record, ballot, value.operations, value.refused, senders)
         if len(body) > RECORD_BYTES_MAX:
             self._fail("caller", _TOO_LARGE)
         elif not goes_on and self._is_overtaken(ballot):
@@ -362,6 +363,9 @@ class RegisterOperation:
     def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
         request, coordinator, key = one.request, self._coordinator, self._key
+        delivery = request.delivery if isinstance(request, PutRequest) else None
+        if delivery is not None and delivery.attempt and self._version > delivery.ring_version + 1:
+            return Failure("unknown", FORGOTTEN)  # `conflicts` may have changed and changed back, which drops receipts.
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
             return value.apply(request)
         recent, listed = coordinator.storage.records.recent, value.operations

@@ -3,7 +3,7 @@
 A forward is never forwarded again, and the target is the only coordinator. All puts of a key go to the
 same replica while it can be used, so that those of one pipeline take effect in their order. A get may be
 handed to another replica whenever the first does not answer. A put may be only if it certainly did not arrive, or if it
-carries an operation id, so that a second coordination is recognised as the same write.
+carries an operation id or a delivery (`core.receipts`), so that a second coordination is recognised as the same write.
 
 Each target has a third of the time, and the time that its answer and those of its replicas may be under way.
 
@@ -121,6 +121,11 @@ class ForwardOperation:
             else:
                 self._give_up()
             return
+        if isinstance(result, Failure) and result.kind == "unknown" and self._has_delivery():
+            # The target may be stopping, or cut off from the other replicas.
+            self._in_doubt()
+            self._retry_or_give_up(result)
+            return
         if isinstance(result, Failure) and result.kind != "unknown":
             # This target did nothing. Another one may still, and one that fell silent may already have. What one
             # sheds must not fall on all the others as well, beyond the budget.
@@ -158,19 +163,31 @@ class ForwardOperation:
             coordinator.peers.detector.on_timeout(self.target, now_ms - self.sent_ms, now_ms)
         remaining_ms = self._remaining_ms()
         last_third = remaining_ms < 1.5 * self.attempt_ms
-        if remaining_ms <= 0 or (last_third and self._may_be_taken_over() and coordinator.load.retries.take()):
+        if remaining_ms <= 0 or (last_third and self._may_be_taken_over() and self._may_retry()):
             self._give_up()
-        elif self._may_be_repeated() and self.candidates and coordinator.load.retries.take():
+        elif self._may_be_repeated() and self.candidates and self._may_retry():
             self.coordinator.peers.requests.remind(self.id, min(self.attempt_ms, remaining_ms))
             self._next_target()
         else:
             self.coordinator.peers.requests.remind(self.id, remaining_ms if last_third else self.attempt_ms)
 
+    def _may_retry(self) -> bool:
+        """The budget protects replicas that are slow. A target that has stopped responding does no work twice."""
+        detector = self.coordinator.peers.detector
+        has_stopped = self.target in detector.silent or self.target in detector.suspects
+        return (has_stopped and self._has_delivery()) or self.coordinator.load.retries.take()
+
+    def _has_delivery(self) -> bool:
+        return isinstance(self.request, PutRequest) and self.request.delivery is not None
+
     def _in_doubt(self) -> None:
         """The target may be doing it, or have done it: whoever does it from now on repeats it."""
         self.may_have_arrived = True
         request = self.request
-        if isinstance(request, PutRequest):
+        if isinstance(request, PutRequest) and request.delivery is not None:
+            delivery = msgspec.structs.replace(request.delivery, attempt=request.delivery.attempt + 1)
+            self.request = msgspec.structs.replace(request, delivery=delivery)
+        elif isinstance(request, PutRequest):
             age_ms = request.age_ms if request.repeated and request.age_ms != FIRST_ATTEMPT else 0
             self.request = msgspec.structs.replace(request, repeated=True, age_ms=age_ms)
 
@@ -178,17 +195,23 @@ class ForwardOperation:
         return self.timeout_ms - (self.coordinator.ports.clock.monotonic_ms() - self.started_ms)
 
     def _may_be_repeated(self) -> bool:
-        return isinstance(self.request, GetRequest) or self.request.operation != 0 or not self.may_have_arrived
+        if isinstance(self.request, GetRequest) or not self.may_have_arrived:
+            return True
+        return self.request.operation != 0 or self._has_delivery()
 
     def _may_be_taken_over(self) -> bool:
         """May this node coordinate the request, although a replica may be doing so?"""
+        if self._has_delivery():
+            return self.placement.coordinates
         return isinstance(self.request, PutRequest) and self.request.operation != 0 and not self.homes_only
 
-    def _retry_or_give_up(self) -> None:
+    def _retry_or_give_up(self, failure: Failure | None = None) -> None:
         if self._may_be_repeated() and self.candidates:
             self._next_target()
-        else:
+        elif failure is None or self._may_be_taken_over():
             self._give_up()
+        else:
+            self._finish(failure)
 
     def _next_target(self) -> None:
         coordinator = self.coordinator
@@ -242,6 +265,8 @@ class ForwardOperation:
         if isinstance(request, GetRequest):
             coordinator.get(request, reply)
         else:
+            if request.delivery is not None and not request.delivery.attempt:
+                request = msgspec.structs.replace(request, delivery=None)  # The bucket may have become always writable.
             if request.age_ms >= 0:
                 request = msgspec.structs.replace(request, age_ms=request.age_ms + self.timeout_ms - left_ms)
             coordinator.put(request, reply)
