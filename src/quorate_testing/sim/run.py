@@ -105,8 +105,7 @@ class Simulation:
     """The parts of one run, put together from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        self.seed = seed
-        self.options = options
+        self.seed, self.options = seed, options
         self.violations: list[Violation] = []
         streams = Streams(seed)
         self.choices = choices = choose(streams, options)

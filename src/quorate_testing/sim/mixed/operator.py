@@ -68,6 +68,21 @@ class Operator:
     def set_bucket(self, name: str, **changes: str) -> None:
         self.order(lambda node, reply: node.set_bucket(name.encode(), changes, reply))
 
+    def convert(self, name: str, conflicts: str) -> None:
+        """Order the change again if a fault has made the cluster take it back."""
+        changes = {"conflicts": conflicts, "strict": "default"}
+
+        def give(node: Node, reply: Reply) -> None:
+            metadata = self._cluster.rings.newest.metadata
+            if metadata.ring.transition is not None:
+                return
+            if metadata.buckets.properties(name.encode()).conflicts == conflicts:
+                reply(Admin({}))
+            else:
+                node.set_bucket(name.encode(), changes, lambda result: None if isinstance(result, Admin) else reply(result))
+
+        self.order(give)
+
     def back_up(self, bucket: str) -> Backup:
         return [
             (split_storage_key(key)[2], unpack(key, stored)[2])

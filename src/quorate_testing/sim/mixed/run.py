@@ -259,7 +259,7 @@ class MixedSimulation:
         self._busy -= 1
         self._scene.note(None, "conversion", f"{bucket.name} gets conflicts={kind}")
         bucket.conflicts, bucket.strict = (*bucket.conflicts, kind), False
-        self._operator.set_bucket(bucket.name, conflicts=kind, strict="default")
+        self._operator.convert(bucket.name, kind)
         self._used("conversion", bucket)
         now_us = self.loop.now_us
         for subject in self._subjects:
