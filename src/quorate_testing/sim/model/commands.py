@@ -104,9 +104,14 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
     raise ValueError(words)
 
 
-def _passed_on(step: Step, key: Key) -> Moment | None:
-    """The key's own lifetime, for a value that replaces or copies it. The time that this takes may be added."""
+def _passed_on(step: Step, key: Key, target: Key | None = None) -> Moment | None:
+    """The lifetime of a value that is rewritten, or copied to `target`. The time that this takes may be added.
+
+    The key's own lifetime stays. Its bucket's gives way to the `ttl` of the target's bucket, if there is one.
+    """
     end = key.own_end
+    if target is not None and not step.ttls_ms[target.name] and key.end != NEVER:
+        end = key.end
     return end and Moment(end.earliest - (spread := step.now.latest - step.now.earliest), end.latest + spread)
 
 
@@ -231,13 +236,13 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
     if source.type == STRING:
         value, content_type = source.string()
         counted = not all(map(is_text, source.facts()))
-        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source))
+        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source, target))
     elif source.type:
         target.clear()
         items = {"": source.facts()[0].value} if source.type == LIST else source.items()
         for name, item in items.items():
             target.add(source.type, name, item)
-        target.begin(_passed_on(step, source))
+        target.begin(_passed_on(step, source, target))
     return bool(source.type)
 
 

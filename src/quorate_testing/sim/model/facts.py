@@ -118,7 +118,7 @@ def _outlasts(one: Lifetime, other: Lifetime, strings: bool, choose: Chooser) ->
 def _surely_beats(one: Lifetime, other: Lifetime, strings: bool) -> bool:
     if strings and one.origin != other.origin:
         return False  # Siblings keep their own lifetimes.
-    if one.rank == COMMANDED and one.own and other.rank == KEPT:
+    if one.rank == COMMANDED and (one.own or one.end == NEVER) and other.rank == KEPT:
         return True
     comparable = one.rank == COMMANDED or not (one.own or other.own)
     return comparable and other.end.surely_before(one.end)

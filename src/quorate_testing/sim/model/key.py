@@ -132,10 +132,14 @@ class Key:
         """Give a new value its lifetime: `own_end`, or else the bucket's."""
         since = LONG_AGO if self._step.alone else self._step.now
         end = own_end or self._bucket_end()
-        self.add(LIFETIME, "", Lifetime(since, end, own_end is not None, rank, self._step.write))
+        self.add(LIFETIME, "", Lifetime(since, end, self._is_own(own_end), rank, self._step.write))
+
+    def _is_own(self, end: Moment | None) -> bool:
+        """A bucket without a `ttl` need not remember that a key was told to stay for ever."""
+        return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
-        self._replace_lifetime(end, True, COMMANDED)
+        self._replace_lifetime(end, self._is_own(end), COMMANDED)
 
     def changed(self) -> None:
         """After a write to a part of the value: keep the key's own lifetime, or else restart the bucket's."""

@@ -1,0 +1,154 @@
+"""The model accepts the histories that the manual allows, and rejects those that it does not.
+
+A history is a list of lines, `when: command → reply`. `when` is `ROUND BEGAN-ENDED [REGION]` in milliseconds, and the
+reply `?` is an unknown outcome.
+"""
+
+from __future__ import annotations
+
+import ast
+
+import pytest
+
+from quorate_testing.sim.model.facts import Moment
+from quorate_testing.sim.model.search import KEEP_LATEST, Operation, explain
+
+
+def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True) -> bool:
+    history = []
+    for line in lines:
+        when, rest = line.split(": ", 1)
+        sent, reply = rest.split(" → ")
+        round, span, *region = when.split()
+        began, ended = map(int, span.split("-"))
+        commands = tuple((name, "key", *more) for name, *more in map(str.split, sent.split("; ")))
+        operation = Operation(
+            commands,
+            None if reply == "?" else ast.literal_eval(f"[{reply}]"),
+            known=reply != "?",
+            began_us=began * 1000,
+            ended_us=ended * 1000,
+            clock=Moment(began, ended),
+            round=int(round),
+            conflicts=(conflicts,),
+            ttls_ms={"key": ttl_ms},
+            region="".join(region),
+            overlaps=overlaps or round != "2",
+        )
+        history.append(operation)
+    verdict = explain(history)
+    assert verdict.complete
+    return verdict.unexplained is None
+
+
+# (kind of bucket, history, the last line with each allowed reply, and with each forbidden one)
+STORIES = {
+    "a later write wins": (
+        "siblings",
+        ["1 1-2: SET a → 'OK'", "1 3-4: SET b → 'OK'", "1 5-6: GET"],
+        ["'b'"],
+        ["'a'", "None"],
+    ),
+    "concurrent writes are siblings": (
+        "siblings",
+        ["1 1-2 eu: SET a → 'OK'", "1 3-4 us: SET b → 'OK'", "2 5-6: KV.GET"],
+        ["[('a', '', 0), ('b', '', 0)]", "[('b', '', 0)]"],
+        ["[]"],
+    ),
+    "a context replaces only what it covers": (
+        "siblings",
+        ["1 1-2: KV.GET @1 → []", "1 3-4: SET a → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'", "1 7-8: KV.GET"],
+        ["[('a', '', 0), ('b', '', 0)]"],
+        ["[('b', '', 0)]"],
+    ),
+    "a reset removes exactly the increments that it returned": (
+        "lww",
+        ["1 1-2: INCRBY 5 → 5", "2 3-4 eu: GETSET 100 → '5'", "2 3-4 us: INCRBY 1 → 6", "3 5-6: GET"],
+        ["'101'"],
+        ["'106'", "'100'", "'6'"],
+    ),
+    "adding wins over removing": (
+        "siblings",
+        ["1 1-2: SADD a → 1", "2 3-4 eu: SADD a → 0", "2 3-4 us: SREM a → 1", "2 5-6 us: SADD b → 1", "3 7-8: SCARD"],
+        ["2", "1"],
+        ["0"],
+    ),
+    "an unknown outcome is all or nothing": (
+        "none",
+        ["1 1-2: INCRBY 1; INCRBY 10 → ?", "1 3-4: GET"],
+        ["'11'", "None"],
+        ["'1'", "'10'"],
+    ),
+    "an unknown write cannot undo a later one": (
+        "none",
+        ["1 1-2: SET a → ?", "1 3-4: SET b → 'OK'", "2 5-6: GET"],
+        ["'b'"],
+        ["'a'"],
+    ),
+    "conflicts=none is linearizable across regions": (
+        "none",
+        ["1 1-9 eu: SET a NX → 'OK'", "1 2-8 us: SET b NX"],
+        ["None"],
+        ["'OK'"],
+    ),
+    "a range shows only decided values": (
+        "none",
+        ["1 1-2: SET a → 'OK'", "1 3-4: INCRBY 1 → ?", "1 3-4: SET b → ?", "1 7-8: GET → 'a'", "1 5-6: KV.RANGE"],
+        ["[('a', '', 0)]"],
+        ["[('b', '', 0)]", "[]"],
+    ),
+    "an expired value does not return": (
+        "siblings",
+        ["1 1-2: SADD a → 1", "1 3-4: PEXPIRE 10 → 1", "1 30-31: SADD b → 1", "1 32-33: KV.GET"],
+        ["[(['b'], 'set', 0)]"],
+        ["[(['a', 'b'], 'set', 0)]", "[]"],
+    ),
+    "no race removes a lifetime": (
+        "siblings",
+        ["1 1-2: SADD a → 1", "2 3-3 eu: PEXPIRE 100 → 1", "2 5-6 us: SADD b → 1", "3 7-8: PEXPIRETIME"],
+        ["103"],
+        ["-1"],
+    ),
+    "a value that was prolonged elsewhere loses nothing": (
+        "siblings",
+        [
+            *("1 1-2: SADD a → 1", "1 3-4: PEXPIRE 20 → 1"),
+            *("2 5-6 eu: PERSIST → 1", "2 50-51 us: SADD b → 1", "3 60-61: SCARD"),
+        ],
+        ["2"],
+        ["1"],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_the_last_reply_is_judged(name: str) -> None:
+    conflicts, (*before, last), right, wrong = STORIES[name]
+    verdicts = {reply: allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
+    assert verdicts == {**dict.fromkeys(right, True), **dict.fromkeys(wrong, False)}
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(conflicts: str) -> None:
+    written = ["1 1-1: SET 100 → 'OK'", "1 50-50: INCRBY 1 → 101"]
+    assert allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 150"], ttl_ms=100)
+    assert not allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 101"], ttl_ms=100)
+    persisted = [written[0], "1 2-3: PERSIST → 1", written[1]]
+    assert allowed(conflicts, [*persisted, "1 900-901: GET → '101'"], ttl_ms=100)
+    assert not allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
+
+
+def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
+    deleted = ["1 1-2: SET a → 'OK'", "2 3-4: KV.DEL → 'OK'"]
+    assert allowed("siblings", [*deleted, "3 5-6: GET → None"], overlaps=False)
+    assert not allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
+
+
+def test_fallbacks_never_report_a_key_as_missing() -> None:
+    assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
+
+
+def test_a_change_of_conflicts_keeps_one_of_the_siblings() -> None:
+    before = ["1 1-2: KV.GET @1 → []", "1 3-4: SET a → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'", f"2 7-7: {KEEP_LATEST} → "]
+    assert allowed("siblings", [*before, "3 8-9: KV.GET → [('b', '', 0)]"])
+    assert not allowed("siblings", [*before, "3 8-9: KV.GET → []"])
