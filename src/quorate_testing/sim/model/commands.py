@@ -301,7 +301,8 @@ def _rows(step: Step, key: Key) -> list[Row]:
         return [Row(*key.string(), ends)]
     if len(siblings) == len(key.facts()):
         return [Row(fact.value, fact.content_type, ends) for fact in siblings]
-    # Increments add to the latest sibling.
+    if key.choose.maybe():
+        return [Row(*key.string(), ends)]  # An increment is a write without a context: it may replace the others.
     latest = key.choose.one_of(siblings)
     others = [fact for fact in siblings if fact is not latest]
     key.live = [fact for fact in key.live if fact not in others]

@@ -130,6 +130,8 @@ class _Search:
         self._see_all = _mask(i for i in numbers if history[i].decided and history[i].commands[0][0] != "KV.RANGE")
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
+        # A write with a context is concurrent with all that came after its read.
+        self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
         self._failed: set[tuple[int, State, _Recent]] = set()
         self._steps = 0
         self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
@@ -160,12 +162,22 @@ class _Search:
         for number in ready:
             if self._writes >> number & 1:
                 for state in self._explanations(number, common, recent):
-                    if self._extend(done | 1 << number, common, (*recent, (number, state))):
+                    stages = self._stages(number, state, common, recent)
+                    if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
                         return True
                 if not self._history[number].known and self._extend(done | 1 << number, common, recent):
                     return True
         self._failed.add((done, common, recent))
         return False
+
+    def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
+        """A write that learns of others from the replicas replaces them in a second round. Both can be seen."""
+        operation = self._history[number]
+        if operation.decided or not state.removed - common.removed:
+            return (state,)
+        added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
+        first = State(added, state.removed & common.facts)
+        return (first, state) if added and state.removed - common.removed - common.facts else (state,)
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
@@ -186,7 +198,7 @@ class _Search:
                 rest.append((number, state))
             else:
                 common = common.merge(state)
-        return (common, tuple(sorted(rest))) if rest else (State(common.facts), ())
+        return (common, tuple(sorted(rest, key=lambda entry: entry[0]))) if rest else (State(common.facts), ())
 
     def _explanations(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
         """The states that an operation can leave if it replies as it did."""
@@ -230,12 +242,16 @@ class _Search:
             raise _GivenUp
         operation = self._history[number]
         concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
+        if operation.decided:
+            alone = not concurrent & ~self._see_all
+        else:
+            alone = not concurrent and operation.overlaps and operation.round not in self._contexts
         step = Step(
             write=number * COMMANDS_MAX,
             now=operation.clock,
             conflicts=choose.one_of(operation.conflicts),
             ttls_ms=operation.ttls_ms,
-            alone=not (concurrent & ~self._see_all if operation.decided else concurrent or not operation.overlaps),
+            alone=alone,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,
