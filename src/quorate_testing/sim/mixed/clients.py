@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
@@ -212,9 +212,7 @@ def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -
 
 def _part_of(operation: Operation, command: Command, previous: Operation | None) -> Operation:
     """In an always-writable bucket, the commands of a MULTI run in order, but not together."""
-    part = Operation(**{name: getattr(operation, name) for name in Operation.__slots__})
-    part.commands, part.follows = (command,), previous
-    return part
+    return replace(operation, commands=(command,), follows=previous, name=object())
 
 
 def _pipeline(subject: Subject, request: Request) -> list[Words]:

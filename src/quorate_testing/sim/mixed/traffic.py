@@ -75,8 +75,8 @@ class Traffic:
 
     def late_repeat(self, others: int) -> list[Request]:
         """A write, `others` more, and then the first again under the same operation id."""
-        first = Request((("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))),), ("repeat", "string"))
-        return [first, *(Request((("SET", KEY, self._text()),)) for _ in range(others)), first]
+        puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]
+        return [Request((put,), ("repeat", "string")) for put in (*puts, puts[0])]
 
     def _with_context(self) -> list[Request]:
         context = f"@{next(self._numbers)}"

@@ -24,7 +24,7 @@ from quorate_testing.sim.model.key import Key, Refused, Step
 
 Command = tuple[str, ...]
 
-READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
+READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "ZSCORE", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
 CONTEXT: Final = "context"
 """The type of a fact that records what a client has read. It belongs to no key."""
 
@@ -60,7 +60,7 @@ _NAMES: Final = {
     "_strings": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
     "_collections": (
         *("HSET", "HINCRBY", "HDEL", "HGET", "SADD", "SREM", "SCARD"),
-        *("ZADD", "ZINCRBY", "ZREM", "PFADD", "PFCOUNT"),
+        *("ZADD", "ZINCRBY", "ZREM", "ZSCORE", "PFADD", "PFCOUNT"),
     ),
     "_lists": ("RPUSH", "LPOP"),
     "_lifetimes": ("PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX", "PEXPIRETIME"),
@@ -156,8 +156,8 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
             key.remove(type, name)
             key.changed()
             return 1
-        case ["HGET", name]:
-            return key.get(HASH, name)
+        case ["HGET" | "ZSCORE" as command, name]:
+            return key.get(_TYPES[command[0]], name)
         case ["SCARD" | "PFCOUNT" as command]:
             key.expect(SET if command == "SCARD" else HYPERLOGLOG)
             return len({fact.name for fact in key.facts()})

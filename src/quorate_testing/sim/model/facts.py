@@ -60,6 +60,8 @@ class Lifetime(NamedTuple):
     rank: int
     origin: int
     """The write that created the value."""
+    saw: frozenset[int] = frozenset()
+    """The writes that the key had when it got this lifetime."""
 
 
 class Fact(NamedTuple):
@@ -93,10 +95,22 @@ def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
         if lifetime.end == NEVER or not lifetime.end.is_before(now, choose):
             continue
         if not any(_outlasts(other, lifetime, strings, choose) for other in lifetimes if other is not lifetime):
-            late = {fact.at: True for fact in facts}
-            late = {at: lifetime.end.is_before(at, choose) for at in late}
-            return [fact for fact in facts if late[fact.at] and fact.value is not lifetime]
+            return _written_after(lifetime, facts, choose)
     return facts
+
+
+def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> list[Fact]:
+    late = {at: lifetime.end.is_before(at, choose) for at in dict.fromkeys(fact.at for fact in facts)}
+    left = [fact for fact in facts if late[fact.at] and fact.value is not lifetime]
+    # As with a delete, an increment that the command had not seen may count, if its counter is used again.
+    counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int)}
+    unseen = [
+        fact
+        for fact in facts
+        if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.at]
+        if fact.at != LONG_AGO and fact.write not in lifetime.saw
+    ]
+    return left + [fact for fact in unseen if choose.maybe()]
 
 
 def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Lifetime | None:

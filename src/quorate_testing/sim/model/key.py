@@ -160,7 +160,7 @@ class Key:
         since = min([one.since for one in lifetimes_in(self.live)], default=LONG_AGO)
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
-        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin))
+        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin, frozenset(fact.write for fact in self.live)))
 
     def _bucket_end(self) -> Moment:
         ttl_ms = self._step.ttls_ms[self.name]

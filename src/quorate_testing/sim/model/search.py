@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from itertools import combinations
 from typing import Final, NamedTuple
@@ -28,6 +28,7 @@ COMMANDS_MAX: Final = 8
 KEEP_LATEST: Final = "KEEP-LATEST"
 """Not a command: stands for a change of `conflicts`."""
 
+_SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
 
 
@@ -57,6 +58,8 @@ class Operation:
     """The context of the WATCH that it depends on."""
     follows: Operation | None = None
     """The read whose context it uses."""
+    name: object = field(default_factory=object)
+    """The same for all parts of an operation."""
     told: str = ""
     """For reports."""
 
@@ -80,8 +83,8 @@ class Verdict(NamedTuple):
 
 def must_see(first: Operation, second: Operation) -> bool:
     """If `first` takes effect, must `second` see it?"""
-    if second.follows is first:
-        return True
+    if second.follows is not None and second.follows.name is first.name:
+        return not first.reads_only or second.follows is first
     if KEEP_LATEST in (first.commands[0][0], second.commands[0][0]):
         return first.round < second.round
     if first.reads_only and not (first.decided and second.decided):
@@ -105,7 +108,21 @@ def _replaces_all(operation: Operation) -> bool:
 
 def explain(history: Sequence[Operation]) -> Verdict:
     """Does the model allow this history of one key?"""
-    return _Search(history).verdict()
+    return _Search([part for operation in history for part in _parts(operation, history)]).verdict()
+
+
+def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
+    """An increment replies with the sum that its replicas report, which may include writes that came after it."""
+    (name, key, *arguments), *more = operation.commands
+    reply = operation.replies[0] if operation.replies else None
+    if more or name not in _SUMS or operation.decided or not isinstance(reply, int | str):
+        return [operation]
+    others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
+    if all(must_see(one, operation) or must_see(operation, one) for one in others):
+        return [operation]
+    write = replace(operation, any_reply=True)
+    member = arguments[:1] if name == "HINCRBY" else arguments[1:]
+    return [write, replace(operation, commands=((_SUMS[name], key, *member),), replies=[str(reply)], follows=write)]
 
 
 class _GivenUp(Exception):
@@ -126,8 +143,7 @@ class _Search:
         self._after = [_mask(j for j in numbers if self._before[j] >> i & 1) for i in numbers]
         self._known = _mask(i for i in numbers if history[i].known)
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
-        # A range shows only decided values, but not always the latest.
-        self._see_all = _mask(i for i in numbers if history[i].decided and history[i].commands[0][0] != "KV.RANGE")
+        self._see_all = _mask(i for i in numbers if history[i].decided)
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read.
@@ -177,7 +193,7 @@ class _Search:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
         first = State(added, state.removed & common.facts)
-        return (first, state) if added and state.removed - common.removed - common.facts else (state,)
+        return (first, state) if state.removed - common.removed - common.facts else (state,)
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
@@ -205,7 +221,10 @@ class _Search:
         operation = self._history[number]
         found = set()
         for replies, state in self._outcomes(number, common, recent):
-            fits = not operation.known or operation.any_reply or commands.matches_all(replies, operation.replies)
+            if operation.any_reply:
+                fits = not any(isinstance(reply, commands.Error) for reply in replies or ())
+            else:
+                fits = not operation.known or commands.matches_all(replies, operation.replies)
             if fits and state not in found:
                 found.add(state)
                 yield state
@@ -222,7 +241,11 @@ class _Search:
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         seen = reduce(State.merge, [state for other, state in recent if required >> other & 1], common)
-        optional = [state for other, state in recent if not required >> other & 1]
+        optional = [
+            state
+            for other, state in recent
+            if not required >> other & 1 and (self._history[other].began_us <= operation.ended_us or not operation.known)
+        ]
         # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
         blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS and operation.follows is None
         tried = set()
