@@ -21,6 +21,7 @@ from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.cell_client import CLIENTS_MAX
 from quorate_testing.sim.faults import KINDS
+from quorate_testing.sim.mixed.features import FEATURES
 from quorate_testing.sim.mutants.registry import mutants
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import names_of
@@ -41,6 +42,10 @@ def _listed(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, .
 
 def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
     return KINDS if text is None else _listed(text, KINDS, "fault")
+
+
+def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
+    return _listed(text, FEATURES, "feature")
 
 
 def _subjects(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
@@ -77,6 +82,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     show_default=True,
     help="storage: puts and gets under every fault. mixed: all types and features on the same keys.",
 )
+@click.option("--features", callback=_features, metavar="A,B,…", help="Of `mixed`. By default each seed chooses.")
 @click.option("--level", type=click.IntRange(1, FEATURE_LEVEL_MAX), help="Feature level. By default the highest.")
 @click.option("--seed", type=click.IntRange(0), help="First seed; drawn at random if left out.")
 @click.option("--runs", type=click.IntRange(1, RUNS_MAX), default=1, show_default=True, help="How many seeds.")
@@ -133,6 +139,8 @@ def sim_command(
     chosen = {name: count or 0 for name, count in counts.items()}
     options = msgspec.convert({**settings, **chosen, "skipped": skip}, SimOptions)
     _check_modes(seed, runs, trace, shrink, twice, as_json, report, bool(about or only))
+    if options.features and options.workload != "mixed":
+        raise click.UsageError("--features belongs to the mixed workload; add --workload mixed")
     first = secrets.randbelow(SEEDS_RANGE) if seed is None else seed
     if options.mutant:
         run_upon_sources()  # A planted bug replaces functions, and those of an extension cannot be replaced.

@@ -20,6 +20,8 @@ class SimOptions(msgspec.Struct, frozen=True):
 
     workload: Literal["storage", "mixed"] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`)."""
+    features: tuple[str, ...] = ()
+    """Of the mixed workload; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
     nodes: int = 0

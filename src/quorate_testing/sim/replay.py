@@ -41,11 +41,13 @@ def replay_command(seed: int, options: SimOptions) -> str:
         if value != getattr(defaults, name):
             option = name.replace("_", "-")
             words.append(f"--{option} {value:.12g}" if isinstance(value, float) else f"--{option} {value}")
+    if options.features:
+        words.append(f"--features '{','.join(options.features)}'")
     if options.faults != defaults.faults:
         words.append(f"--faults '{','.join(options.faults) or 'none'}'")
     if options.skipped:
         words.append(f"--skip {ranges_of(options.skipped)}")
-    assert {*_DIRECT, "faults", "skipped"} == set(msgspec.structs.asdict(options)), "an option that it does not tell"
+    assert {*_DIRECT, "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), "an option that it does not tell"
     return " ".join(words)
 
 

@@ -37,6 +37,8 @@ class Bucket:
     """Both kinds from the moment that a change is ordered until the end of the round."""
     strict: bool = False
     ttl_s: int = 0
+    regions: tuple[str, ...] = ()
+    """Empty if it names none."""
 
 
 @dataclass

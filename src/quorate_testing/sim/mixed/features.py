@@ -34,11 +34,14 @@ _SHARES: Final = {
 FEATURES: Final = (*TYPES, *KINDS_OF_BUCKET, *_SHARES)
 
 
-def choose_features(rng: SeededRng) -> frozenset[str]:
-    """At least one type and one kind of bucket."""
-    chosen = {name for name, share in _SHARES.items() if rng.chance(share)}
-    chosen.update(rng.sample((*TYPES, "string", "counter", "counter", "hash"), 1 + rng.below(4)))
-    chosen.update(rng.sample(KINDS_OF_BUCKET, 1 + rng.below(3)))
+def choose_features(rng: SeededRng, wanted: Iterable[str] = ()) -> frozenset[str]:
+    """Those that are `wanted`, or else a random set. Always at least one type and one kind of bucket."""
+    drawn = {name for name, share in _SHARES.items() if rng.chance(share)}
+    chosen = set(wanted) or drawn
+    if chosen.isdisjoint(TYPES):
+        chosen.update(rng.sample((*TYPES, "string", "counter", "counter", "hash"), 1 + rng.below(4)))
+    if chosen.isdisjoint(KINDS_OF_BUCKET):
+        chosen.update(rng.sample(KINDS_OF_BUCKET, 1 + rng.below(3)))
     return frozenset(chosen)
 
 

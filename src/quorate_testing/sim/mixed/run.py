@@ -56,7 +56,7 @@ class MixedSimulation:
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed, self.options = seed, options
         self._streams = streams = Streams(seed)
-        self._features = choose_features(streams.stream("features"))
+        self._features = choose_features(streams.stream("features"), options.features)
         if options.regions:
             self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
@@ -64,6 +64,9 @@ class MixedSimulation:
         rng = streams.stream("buckets")
         kinds = [kind for kind in KINDS_OF_BUCKET if kind in self._features]
         self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._ttl_s(rng)) for name in "ab"]
+        regions = REGIONS[: len(cluster.layout.regions)]
+        for bucket in self._buckets if regions else ():
+            bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
         self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
         self._clients = Clients(cluster, self.trace)
         self._operator = Operator(cluster)
@@ -165,6 +168,8 @@ class MixedSimulation:
         changes = {"conflicts": bucket.conflicts[0], "ttl": str(bucket.ttl_s)}
         if bucket.strict and bucket.conflicts != ("none",):
             changes["strict"] = "true"
+        if bucket.regions:
+            changes["regions"] = ",".join(bucket.regions)
         self._operator.set_bucket(bucket.name, **changes)
         self._settle()
 
@@ -172,7 +177,7 @@ class MixedSimulation:
         rng = self._streams.stream("round", number)
         clients = self._clients
         self._between_rounds(number)
-        clients.round = 3 * number
+        clients.round = 4 * number
         clients.disturbed = "fault" in self._features and rng.chance(0.7)
         self._scene.running, self._returned = True, []
         if clients.disturbed:
@@ -211,7 +216,7 @@ class MixedSimulation:
             bucket.ttl_s = self._ttl_s(act.rng)
             self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
             self._settle()
-        if act := self._act(f"r{number}", "restore", 0.6):
+        if not self._lost_region and (act := self._act(f"r{number}", "restore", 0.6)):
             self._back_up_or_restore(act.rng)
         regions = regions_of(self.cluster.ring)
         if (
@@ -221,10 +226,15 @@ class MixedSimulation:
             and (act := self._act(f"l{number}", "lost region", 0.4))
         ):
             self._settle(decided_too=True)
+            self._backups.clear()  # They would bring back what is lost now.
             self._lost_region = act.rng.choice(regions)
             self._operator.lose_region(self._lost_region)
             self._settle()
             self._used("lost region")
+            for subject in self._subjects:
+                if subject.bucket.regions == (self._lost_region,):
+                    lost = Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
+                    subject.history.append(lost)
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""
@@ -452,7 +462,7 @@ def _report(subject: Subject, verdict: Verdict) -> str:
     assert operation is not None
     history = sorted(subject.history, key=lambda one: (one.round, one.began_us))
     same_round = [one for one in history if one.round <= operation.round and one.began_us <= operation.ended_us]
-    lines = dict.fromkeys(f"      round {one.round // 3}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
+    lines = dict.fromkeys(f"      round {one.round // 4}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
     settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
     allowed = " or ".join(map(str, verdict.allowed[:3]))
     return "\n".join([f"{settings}: {operation.told}, but the model allows {allowed}", *lines])

@@ -227,6 +227,8 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
         case ["RENAME", target]:
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
+            if step.unfinished and key.choose.maybe():
+                return None  # Two keys do not change atomically yet, but the value is never lost.
             key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
             return "OK"
     raise ValueError(words)

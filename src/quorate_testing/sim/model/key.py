@@ -41,6 +41,8 @@ class Step:
     """For each key, the `ttl` of its bucket."""
     alone: bool
     """No other write is concurrent, so what has expired is gone for good."""
+    unfinished: bool
+    """Its outcome is unknown."""
     first_of_round: int
     """Writes with lower numbers are known to all replicas."""
     facts: set[Fact]

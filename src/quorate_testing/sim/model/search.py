@@ -275,6 +275,7 @@ class _Search:
             conflicts=choose.one_of(operation.conflicts),
             ttls_ms=operation.ttls_ms,
             alone=alone,
+            unfinished=not operation.known,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,

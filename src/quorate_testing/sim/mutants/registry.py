@@ -34,6 +34,7 @@ SUBJECTS: Final = (
     "buckets",
     "registers",
     "regions",
+    "data_model",
 )
 PLAIN: Final = SimOptions()
 """The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""

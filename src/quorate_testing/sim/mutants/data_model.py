@@ -1,0 +1,104 @@
+"""Planted bugs in the data model. Each brings back a fault that a release had, and the mixed workload must find it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorate.core import register_values
+from quorate.core.causality import cell_events
+from quorate.core.ring import metadata, regions
+from quorate.data import lifetimes
+from quorate.data.session import Session
+from quorate.node.ring import bucket_changes, conversion
+from quorate.node.serving import coordinator
+from quorate.node.serving.cell_operation import CellOperation
+from quorate.node.serving.listing import Listing
+from quorate.node.storage.recent_operations import RecentOperations
+from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.options import SimOptions
+
+
+def _of_model(bug: str, *features: str) -> Any:
+    options = SimOptions(workload="mixed", features=features)
+    return mutant(bug, ("model",), options, "few seeds enable all the features that it needs")
+
+
+@_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
+def a_reset_counts_increments_again(patches: Patches) -> None:
+    patches.replace(cell_events, "marks_for", lambda *cells, **options: [])
+
+
+@_of_model(
+    "A write after the expiry deletes the old value, which another region may have prolonged.",
+    *("set", "siblings", "expire", "race", "regions", "fault"),
+)
+def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
+    patches.replace(cell_events.CellEvent, "_keeps_from", lambda self: self.time)
+
+
+@_of_model("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
+def expiry_is_not_decided(patches: Patches) -> None:
+    patches.replace(register_values, "has_expired", lambda record, now_ms: False)
+
+
+@_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
+def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
+    def own_expiry(*arguments: Any) -> int:
+        found = arguments[-1]
+        return lifetimes.expiry_of(found) if found.found else lifetimes.BUCKET
+
+    patches.replace(lifetimes, "own_expiry", own_expiry)
+
+
+@_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
+def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
+    def read(self: Any, *arguments: Any) -> None:
+        self._settled = True
+        self.start()
+
+    patches.replace(CellOperation, "_read", read)
+
+
+@_of_model("A change of conflicts takes effect at once, without a plan.", "counter", "conversion", "race", "fault")
+def conflicts_change_without_a_plan(patches: Patches) -> None:
+    patches.replace(bucket_changes, "_is_harmless", lambda *arguments: True)
+
+
+@_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
+def a_conversion_drops_a_live_value(patches: Patches) -> None:
+    patches.replace(conversion, "settled", lambda record, *rest: record)
+
+
+@_of_model("A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region")
+def a_register_has_two_quorums(patches: Patches) -> None:
+    patches.replace(metadata, "deciding_bits", lambda properties, side, all: regions.bits_of(properties, all))
+
+
+@_of_model("Only the deciding region stores a conflicts=none bucket.", "string", "none", "regions", "lost region")
+def registers_have_no_copies(patches: Patches) -> None:
+    patches.replace(regions.RegionalLists, "copying", lambda self, n, bits: [])
+
+
+@_of_model("A range trusts replicas that disagree.", "string", "none", "reset", "range", "race", "fault")
+def a_range_shows_undecided_values(patches: Patches) -> None:
+    def candidates(self: Any, partition: int, merged: Any) -> Any:
+        return [(partition, item.key, item.digest or 1) for item in merged if item.live]
+
+    patches.replace(Listing, "_candidates", candidates)
+
+
+@_of_model("Fallbacks alone acknowledge a delete.", "string", "siblings", "reset", "fault")
+def a_delete_needs_no_replica(patches: Patches) -> None:
+    patches.replace(coordinator, "needs_replica", lambda *arguments: False)
+
+
+@_of_model("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")
+def an_old_repeat_is_applied_again(patches: Patches) -> None:
+    for name in ("may_be_forgotten", "was_replaced", "register_may_have_forgotten"):
+        patches.replace(RecentOperations, name, lambda *arguments: False)
+
+
+@_of_model('A FLUSHALL that has deleted some keys reports "not done".', "string", "flush", "fault")
+def a_partial_flush_is_not_done(patches: Patches) -> None:
+    patches.replace(Session, "progress", property(lambda self: "", lambda self, progress: None))
