@@ -149,6 +149,11 @@ def test_fallbacks_never_report_a_key_as_missing() -> None:
 
 
 def test_a_change_of_conflicts_keeps_one_of_the_siblings() -> None:
-    before = ["1 1-2: KV.GET @1 → []", "1 3-4: SET a → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'", f"2 7-7: {KEEP_LATEST} → "]
+    before = [
+        "1 1-2: KV.GET @1 → []",
+        "1 3-4: SET a → 'OK'",
+        "1 5-6: KV.PUT b CTX @1 → 'OK'",
+        f"2 7-7: {KEEP_LATEST} → ",
+    ]
     assert allowed("siblings", [*before, "3 8-9: KV.GET → [('b', '', 0)]"])
     assert not allowed("siblings", [*before, "3 8-9: KV.GET → []"])

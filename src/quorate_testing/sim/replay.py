@@ -47,7 +47,9 @@ def replay_command(seed: int, options: SimOptions) -> str:
         words.append(f"--faults '{','.join(options.faults) or 'none'}'")
     if options.skipped:
         words.append(f"--skip {ranges_of(options.skipped)}")
-    assert {*_DIRECT, "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), "an option that it does not tell"
+    assert {*_DIRECT, "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), (
+        "an option that it does not tell"
+    )
     return " ".join(words)
 
 

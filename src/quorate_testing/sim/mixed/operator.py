@@ -79,7 +79,9 @@ class Operator:
             if metadata.buckets.properties(name.encode()).conflicts == conflicts:
                 reply(Admin({}))
             else:
-                node.set_bucket(name.encode(), changes, lambda result: None if isinstance(result, Admin) else reply(result))
+                node.set_bucket(
+                    name.encode(), changes, lambda result: None if isinstance(result, Admin) else reply(result)
+                )
 
         self.order(give)
 

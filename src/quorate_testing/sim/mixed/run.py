@@ -150,7 +150,7 @@ class MixedSimulation:
         verdict = explain(subject.history)
         name = "keys judged by the model" if verdict.complete else "keys too hard for the model"
         self._reached[name] = self._reached.get(name, 0) + 1
-        if verdict.unexplained is not None:
+        if verdict.complete and verdict.unexplained is not None:
             self._violations.append(Violation("model", _report(subject, verdict)))
 
     # Rounds.
@@ -177,7 +177,9 @@ class MixedSimulation:
         rng = self._streams.stream("round", number)
         clients = self._clients
         self._between_rounds(number)
-        clients.round = 4 * number
+        clients.round = 5 * number - 1
+        self._prepare_expiry(number)
+        clients.round += 1
         clients.disturbed = "fault" in self._features and rng.chance(0.7)
         self._scene.running, self._returned = True, []
         if clients.disturbed:
@@ -197,6 +199,15 @@ class MixedSimulation:
             bucket.conflicts = bucket.conflicts[-1:]
         self._read_everywhere(rng)
 
+    def _prepare_expiry(self, number: int) -> None:
+        """Give some keys a lifetime that all replicas know, and that ends during the round."""
+        if act := self._act(f"e{number}", "expire", 0.35):
+            for subject in self._subjects:
+                requests = self._traffic(subject, act.rng).about_to_expire()
+                self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
+            self._wait(lambda: not self._busy, "a request is never answered")
+            self._settle()
+
     def _act(self, name: str, feature: str, share: float) -> Occurrence | None:
         """An act of the operator, if the seed has the feature and it happens this time."""
         act = self._scene.occurrence(name)
@@ -211,7 +222,7 @@ class MixedSimulation:
                 subject.features.add(feature)
 
     def _between_rounds(self, number: int) -> None:
-        if act := self._act(f"t{number}", "bucket ttl", 0.25):
+        if not self._lost_region and (act := self._act(f"t{number}", "bucket ttl", 0.25)):
             bucket = act.rng.choice(self._buckets)
             bucket.ttl_s = self._ttl_s(act.rng)
             self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
@@ -233,7 +244,9 @@ class MixedSimulation:
             self._used("lost region")
             for subject in self._subjects:
                 if subject.bucket.regions == (self._lost_region,):
-                    lost = Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
+                    lost = Operation(
+                        (("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost"
+                    )
                     subject.history.append(lost)
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
@@ -259,7 +272,7 @@ class MixedSimulation:
             self._clients.moving = True
             self._operator.add_region(self._lost_region, self.cluster.layout.regions[0])
             self._lost_region = ""
-        elif act := self._act(f"c{number}", "conversion", 0.5):
+        elif not self._lost_region and (act := self._act(f"c{number}", "conversion", 0.5)):
             bucket = act.rng.choice(self._buckets)
             kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
             self._busy += 1
@@ -310,23 +323,22 @@ class MixedSimulation:
 
     # Clients.
 
+    def _traffic(self, subject: Subject, rng: SeededRng) -> Traffic:
+        features = self._features - {"list"} if "conversion" in self._features else self._features
+        types = [type for type in TYPES if type in self._features]
+        usual = self._streams.stream("type", subject.tag).choice(types)
+        type = usual if rng.chance(0.85) else rng.choice(types)
+        decided = subject.bucket.conflicts == ("none",)
+        return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
+
     def _start_clients(self, name: str, subject: Subject) -> None:
         occurrence = self._scene.occurrence(name)
         if occurrence is None:
             return
         self._scene.happened[name] = True
         rng, features = occurrence.rng, self._features
-        types = [type for type in TYPES if type in features]
-        usual = self._streams.stream("type", subject.tag).choice(types)
         decided = subject.bucket.conflicts == ("none",)
-        traffic = Traffic(
-            rng,
-            features - {"list"} if "conversion" in features else features,
-            usual if rng.chance(0.85) else rng.choice(types),
-            self._numbers,
-            decided,
-            self.cluster.latest_wall_ms(),
-        )
+        traffic = self._traffic(subject, rng)
         count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1
         subject.features.update(["race"] * (count > 1))
         calm = not self._clients.disturbed and not self._clients.moving and "conversion" not in features
@@ -462,7 +474,7 @@ def _report(subject: Subject, verdict: Verdict) -> str:
     assert operation is not None
     history = sorted(subject.history, key=lambda one: (one.round, one.began_us))
     same_round = [one for one in history if one.round <= operation.round and one.began_us <= operation.ended_us]
-    lines = dict.fromkeys(f"      round {one.round // 4}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
+    lines = dict.fromkeys(f"      round {one.round // 5}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
     settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
     allowed = " or ".join(map(str, verdict.allowed[:3]))
     return "\n".join([f"{settings}: {operation.told}, but the model allows {allowed}", *lines])

@@ -73,6 +73,11 @@ class Traffic:
         watched = feature == "multi" and "condition" in self._features and rng.chance(0.4)
         return [Request(commands, features + ("condition",) * watched, feature, watched)]
 
+    def about_to_expire(self) -> list[Request]:
+        name, *arguments = self._change(self._type)
+        expire = ("PEXPIRE", KEY, str(400 + self._rng.below(800)))
+        return [Request(((name, KEY, *arguments),), (self._type,)), Request((expire,), ("expire",))]
+
     def late_repeat(self, others: int) -> list[Request]:
         """A write, `others` more, and then the first again under the same operation id."""
         puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]

@@ -85,18 +85,17 @@ def must_see(first: Operation, second: Operation) -> bool:
     """If `first` takes effect, must `second` see it?"""
     if second.follows is not None and second.follows.name is first.name:
         return not first.reads_only or second.follows is first
-    if KEEP_LATEST in (first.commands[0][0], second.commands[0][0]):
-        return first.round < second.round
-    if first.reads_only and not (first.decided and second.decided):
-        return first.round < second.round
-    if first.ended_us > second.began_us or (first.began_us == second.ended_us and first.round == second.round):
+    if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
     if first.decided and not first.known:
-        # It may take effect until another write of the key succeeds.
-        return _replaces_all(second) if second.decided else first.round < second.round and second.conflicts[0] != "none"
+        # It may take effect until another write of the key succeeds, or the bucket has changed.
+        return (
+            _replaces_all(second) if second.decided else first.round < second.round and "none" not in second.conflicts
+        )
     if first.round < second.round or (first.decided and second.decided):
         return True
-    return first.known and first.overlaps and second.overlaps and first.region == second.region
+    acknowledged = first.known and second.known and not first.reads_only
+    return acknowledged and first.overlaps and second.overlaps and first.region == second.region
 
 
 def _replaces_all(operation: Operation) -> bool:
@@ -145,6 +144,9 @@ class _Search:
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
         self._see_all = _mask(i for i in numbers if history[i].decided)
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
+        self._began_before = [
+            _mask(i for i in numbers if history[i].began_us <= one.ended_us or not one.known) for one in history
+        ]
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
@@ -157,7 +159,7 @@ class _Search:
             if self._extend(0, State(), ()):
                 return Verdict(True)
         except _GivenUp:
-            return Verdict(False)
+            return Verdict(False, self._history[self._furthest[1]])
         _, number, common, recent = self._furthest
         self._steps = 0
         allowed = {repr(replies): replies for replies, _ in self._outcomes(number, common, recent)}
@@ -175,7 +177,7 @@ class _Search:
         progress = (done & self._known).bit_count()
         if progress > self._furthest[0] and self._history[ready[0]].known:
             self._furthest = progress, ready[0], common, recent
-        for number in ready:
+        for number in () if any(self._is_hopeless(number, done) for number in ready) else ready:
             if self._writes >> number & 1:
                 for state in self._explanations(number, common, recent):
                     stages = self._stages(number, state, common, recent)
@@ -185,6 +187,10 @@ class _Search:
                     return True
         self._failed.add((done, common, recent))
         return False
+
+    def _is_hopeless(self, number: int, done: int) -> bool:
+        """Is it an unexplained read, and did all remaining writes begin after it?"""
+        return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
         """A write that learns of others from the replicas replaces them in a second round. Both can be seen."""
@@ -241,11 +247,7 @@ class _Search:
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         seen = reduce(State.merge, [state for other, state in recent if required >> other & 1], common)
-        optional = [
-            state
-            for other, state in recent
-            if not required >> other & 1 and (self._history[other].began_us <= operation.ended_us or not operation.known)
-        ]
+        optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
         # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
         blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS and operation.follows is None
         tried = set()

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
-from quorate.core import register_values
+from quorate.core import register_values, store
 from quorate.core.causality import cell_events
 from quorate.core.ring import metadata, regions
-from quorate.data import lifetimes
+from quorate.core.store import Failure
 from quorate.data.session import Session
 from quorate.node.ring import bucket_changes, conversion
 from quorate.node.serving import coordinator
@@ -15,11 +16,11 @@ from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate_testing.sim.mutants.patches import Patches
-from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.mutants.registry import Plant, mutant
 from quorate_testing.sim.options import SimOptions
 
 
-def _of_model(bug: str, *features: str) -> Any:
+def _of_model(bug: str, *features: str) -> Callable[[Plant], Plant]:
     options = SimOptions(workload="mixed", features=features)
     return mutant(bug, ("model",), options, "few seeds enable all the features that it needs")
 
@@ -44,11 +45,7 @@ def expiry_is_not_decided(patches: Patches) -> None:
 
 @_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
 def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
-    def own_expiry(*arguments: Any) -> int:
-        found = arguments[-1]
-        return lifetimes.expiry_of(found) if found.found else lifetimes.BUCKET
-
-    patches.replace(lifetimes, "own_expiry", own_expiry)
+    patches.replace(store, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
@@ -101,4 +98,8 @@ def an_old_repeat_is_applied_again(patches: Patches) -> None:
 
 @_of_model('A FLUSHALL that has deleted some keys reports "not done".', "string", "flush", "fault")
 def a_partial_flush_is_not_done(patches: Patches) -> None:
-    patches.replace(Session, "progress", property(lambda self: "", lambda self, progress: None))
+    async def outcome(self: Session, operation: Any) -> Any:
+        result = await genuine(self, operation)
+        return Failure("unavailable", result.message) if self.progress and isinstance(result, Failure) else result
+
+    genuine = patches.replace(Session, "outcome", outcome)
