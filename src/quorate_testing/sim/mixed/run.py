@@ -56,7 +56,7 @@ class MixedSimulation:
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed, self.options = seed, options
         self._streams = streams = Streams(seed)
-        self._features = choose_features(streams.stream("features"))
+        self._features = choose_features(streams.stream("features"), options.features)
         if options.regions:
             self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
@@ -64,6 +64,9 @@ class MixedSimulation:
         rng = streams.stream("buckets")
         kinds = [kind for kind in KINDS_OF_BUCKET if kind in self._features]
         self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._ttl_s(rng)) for name in "ab"]
+        regions = REGIONS[: len(cluster.layout.regions)]
+        for bucket in self._buckets if regions else ():
+            bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
         self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
         self._clients = Clients(cluster, self.trace)
         self._operator = Operator(cluster)
@@ -147,7 +150,7 @@ class MixedSimulation:
         verdict = explain(subject.history)
         name = "keys judged by the model" if verdict.complete else "keys too hard for the model"
         self._reached[name] = self._reached.get(name, 0) + 1
-        if verdict.unexplained is not None:
+        if verdict.complete and verdict.unexplained is not None:
             self._violations.append(Violation("model", _report(subject, verdict)))
 
     # Rounds.
@@ -165,6 +168,8 @@ class MixedSimulation:
         changes = {"conflicts": bucket.conflicts[0], "ttl": str(bucket.ttl_s)}
         if bucket.strict and bucket.conflicts != ("none",):
             changes["strict"] = "true"
+        if bucket.regions:
+            changes["regions"] = ",".join(bucket.regions)
         self._operator.set_bucket(bucket.name, **changes)
         self._settle()
 
@@ -172,7 +177,9 @@ class MixedSimulation:
         rng = self._streams.stream("round", number)
         clients = self._clients
         self._between_rounds(number)
-        clients.round = 3 * number
+        clients.round = 5 * number - 1
+        self._prepare_expiry(number)
+        clients.round += 1
         clients.disturbed = "fault" in self._features and rng.chance(0.7)
         self._scene.running, self._returned = True, []
         if clients.disturbed:
@@ -192,6 +199,15 @@ class MixedSimulation:
             bucket.conflicts = bucket.conflicts[-1:]
         self._read_everywhere(rng)
 
+    def _prepare_expiry(self, number: int) -> None:
+        """Give some keys a lifetime that all replicas know, and that ends during the round."""
+        if act := self._act(f"e{number}", "expire", 0.35):
+            for subject in self._subjects:
+                requests = self._traffic(subject, act.rng).about_to_expire()
+                self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
+            self._wait(lambda: not self._busy, "a request is never answered")
+            self._settle()
+
     def _act(self, name: str, feature: str, share: float) -> Occurrence | None:
         """An act of the operator, if the seed has the feature and it happens this time."""
         act = self._scene.occurrence(name)
@@ -206,12 +222,12 @@ class MixedSimulation:
                 subject.features.add(feature)
 
     def _between_rounds(self, number: int) -> None:
-        if act := self._act(f"t{number}", "bucket ttl", 0.25):
+        if not self._lost_region and (act := self._act(f"t{number}", "bucket ttl", 0.25)):
             bucket = act.rng.choice(self._buckets)
             bucket.ttl_s = self._ttl_s(act.rng)
             self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
             self._settle()
-        if act := self._act(f"r{number}", "restore", 0.6):
+        if not self._lost_region and (act := self._act(f"r{number}", "restore", 0.6)):
             self._back_up_or_restore(act.rng)
         regions = regions_of(self.cluster.ring)
         if (
@@ -221,10 +237,17 @@ class MixedSimulation:
             and (act := self._act(f"l{number}", "lost region", 0.4))
         ):
             self._settle(decided_too=True)
+            self._backups.clear()  # They would bring back what is lost now.
             self._lost_region = act.rng.choice(regions)
             self._operator.lose_region(self._lost_region)
             self._settle()
             self._used("lost region")
+            for subject in self._subjects:
+                if subject.bucket.regions == (self._lost_region,):
+                    lost = Operation(
+                        (("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost"
+                    )
+                    subject.history.append(lost)
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""
@@ -249,7 +272,7 @@ class MixedSimulation:
             self._clients.moving = True
             self._operator.add_region(self._lost_region, self.cluster.layout.regions[0])
             self._lost_region = ""
-        elif act := self._act(f"c{number}", "conversion", 0.5):
+        elif not self._lost_region and (act := self._act(f"c{number}", "conversion", 0.5)):
             bucket = act.rng.choice(self._buckets)
             kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
             self._busy += 1
@@ -259,7 +282,7 @@ class MixedSimulation:
         self._busy -= 1
         self._scene.note(None, "conversion", f"{bucket.name} gets conflicts={kind}")
         bucket.conflicts, bucket.strict = (*bucket.conflicts, kind), False
-        self._operator.set_bucket(bucket.name, conflicts=kind, strict="default")
+        self._operator.convert(bucket.name, kind)
         self._used("conversion", bucket)
         now_us = self.loop.now_us
         for subject in self._subjects:
@@ -300,23 +323,22 @@ class MixedSimulation:
 
     # Clients.
 
+    def _traffic(self, subject: Subject, rng: SeededRng) -> Traffic:
+        features = self._features - {"list"} if "conversion" in self._features else self._features
+        types = [type for type in TYPES if type in self._features]
+        usual = self._streams.stream("type", subject.tag).choice(types)
+        type = usual if rng.chance(0.85) else rng.choice(types)
+        decided = subject.bucket.conflicts == ("none",)
+        return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
+
     def _start_clients(self, name: str, subject: Subject) -> None:
         occurrence = self._scene.occurrence(name)
         if occurrence is None:
             return
         self._scene.happened[name] = True
         rng, features = occurrence.rng, self._features
-        types = [type for type in TYPES if type in features]
-        usual = self._streams.stream("type", subject.tag).choice(types)
         decided = subject.bucket.conflicts == ("none",)
-        traffic = Traffic(
-            rng,
-            features - {"list"} if "conversion" in features else features,
-            usual if rng.chance(0.85) else rng.choice(types),
-            self._numbers,
-            decided,
-            self.cluster.latest_wall_ms(),
-        )
+        traffic = self._traffic(subject, rng)
         count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1
         subject.features.update(["race"] * (count > 1))
         calm = not self._clients.disturbed and not self._clients.moving and "conversion" not in features
@@ -452,7 +474,7 @@ def _report(subject: Subject, verdict: Verdict) -> str:
     assert operation is not None
     history = sorted(subject.history, key=lambda one: (one.round, one.began_us))
     same_round = [one for one in history if one.round <= operation.round and one.began_us <= operation.ended_us]
-    lines = dict.fromkeys(f"      round {one.round // 3}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
+    lines = dict.fromkeys(f"      round {one.round // 5}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
     settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
     allowed = " or ".join(map(str, verdict.allowed[:3]))
     return "\n".join([f"{settings}: {operation.told}, but the model allows {allowed}", *lines])

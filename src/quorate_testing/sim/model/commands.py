@@ -24,7 +24,7 @@ from quorate_testing.sim.model.key import Key, Refused, Step
 
 Command = tuple[str, ...]
 
-READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
+READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "ZSCORE", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
 CONTEXT: Final = "context"
 """The type of a fact that records what a client has read. It belongs to no key."""
 
@@ -60,7 +60,7 @@ _NAMES: Final = {
     "_strings": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
     "_collections": (
         *("HSET", "HINCRBY", "HDEL", "HGET", "SADD", "SREM", "SCARD"),
-        *("ZADD", "ZINCRBY", "ZREM", "PFADD", "PFCOUNT"),
+        *("ZADD", "ZINCRBY", "ZREM", "ZSCORE", "PFADD", "PFCOUNT"),
     ),
     "_lists": ("RPUSH", "LPOP"),
     "_lifetimes": ("PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX", "PEXPIRETIME"),
@@ -104,9 +104,14 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
     raise ValueError(words)
 
 
-def _passed_on(step: Step, key: Key) -> Moment | None:
-    """The key's own lifetime, for a value that replaces or copies it. The time that this takes may be added."""
+def _passed_on(step: Step, key: Key, target: Key | None = None) -> Moment | None:
+    """The lifetime of a value that is rewritten, or copied to `target`. The time that this takes may be added.
+
+    The key's own lifetime stays. Its bucket's gives way to the `ttl` of the target's bucket, if there is one.
+    """
     end = key.own_end
+    if target is not None and not step.ttls_ms[target.name] and key.end != NEVER:
+        end = key.end
     return end and Moment(end.earliest - (spread := step.now.latest - step.now.earliest), end.latest + spread)
 
 
@@ -151,8 +156,8 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
             key.remove(type, name)
             key.changed()
             return 1
-        case ["HGET", name]:
-            return key.get(HASH, name)
+        case ["HGET" | "ZSCORE" as command, name]:
+            return key.get(_TYPES[command[0]], name)
         case ["SCARD" | "PFCOUNT" as command]:
             key.expect(SET if command == "SCARD" else HYPERLOGLOG)
             return len({fact.name for fact in key.facts()})
@@ -222,6 +227,8 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
         case ["RENAME", target]:
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
+            if step.unfinished and key.choose.maybe():
+                return None  # Two keys do not change atomically yet, but the value is never lost.
             key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
             return "OK"
     raise ValueError(words)
@@ -231,13 +238,13 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
     if source.type == STRING:
         value, content_type = source.string()
         counted = not all(map(is_text, source.facts()))
-        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source))
+        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source, target))
     elif source.type:
         target.clear()
         items = {"": source.facts()[0].value} if source.type == LIST else source.items()
         for name, item in items.items():
             target.add(source.type, name, item)
-        target.begin(_passed_on(step, source))
+        target.begin(_passed_on(step, source, target))
     return bool(source.type)
 
 
@@ -296,7 +303,8 @@ def _rows(step: Step, key: Key) -> list[Row]:
         return [Row(*key.string(), ends)]
     if len(siblings) == len(key.facts()):
         return [Row(fact.value, fact.content_type, ends) for fact in siblings]
-    # Increments add to the latest sibling.
+    if key.choose.maybe():
+        return [Row(*key.string(), ends)]  # An increment is a write without a context: it may replace the others.
     latest = key.choose.one_of(siblings)
     others = [fact for fact in siblings if fact is not latest]
     key.live = [fact for fact in key.live if fact not in others]

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from itertools import combinations
 from typing import Final, NamedTuple
@@ -28,6 +28,7 @@ COMMANDS_MAX: Final = 8
 KEEP_LATEST: Final = "KEEP-LATEST"
 """Not a command: stands for a change of `conflicts`."""
 
+_SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
 
 
@@ -57,6 +58,8 @@ class Operation:
     """The context of the WATCH that it depends on."""
     follows: Operation | None = None
     """The read whose context it uses."""
+    name: object = field(default_factory=object)
+    """The same for all parts of an operation."""
     told: str = ""
     """For reports."""
 
@@ -80,20 +83,19 @@ class Verdict(NamedTuple):
 
 def must_see(first: Operation, second: Operation) -> bool:
     """If `first` takes effect, must `second` see it?"""
-    if second.follows is first:
-        return True
-    if KEEP_LATEST in (first.commands[0][0], second.commands[0][0]):
-        return first.round < second.round
-    if first.reads_only and not (first.decided and second.decided):
-        return first.round < second.round
-    if first.ended_us > second.began_us or (first.began_us == second.ended_us and first.round == second.round):
+    if second.follows is not None and second.follows.name is first.name:
+        return not first.reads_only or second.follows is first
+    if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
     if first.decided and not first.known:
-        # It may take effect until another write of the key succeeds.
-        return _replaces_all(second) if second.decided else first.round < second.round and second.conflicts[0] != "none"
+        # It may take effect until another write of the key succeeds, or the bucket has changed.
+        return (
+            _replaces_all(second) if second.decided else first.round < second.round and "none" not in second.conflicts
+        )
     if first.round < second.round or (first.decided and second.decided):
         return True
-    return first.known and first.overlaps and second.overlaps and first.region == second.region
+    acknowledged = first.known and second.known and not first.reads_only
+    return acknowledged and first.overlaps and second.overlaps and first.region == second.region
 
 
 def _replaces_all(operation: Operation) -> bool:
@@ -105,7 +107,21 @@ def _replaces_all(operation: Operation) -> bool:
 
 def explain(history: Sequence[Operation]) -> Verdict:
     """Does the model allow this history of one key?"""
-    return _Search(history).verdict()
+    return _Search([part for operation in history for part in _parts(operation, history)]).verdict()
+
+
+def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
+    """An increment replies with the sum that its replicas report, which may include writes that came after it."""
+    (name, key, *arguments), *more = operation.commands
+    reply = operation.replies[0] if operation.replies else None
+    if more or name not in _SUMS or operation.decided or not isinstance(reply, int | str):
+        return [operation]
+    others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
+    if all(must_see(one, operation) or must_see(operation, one) for one in others):
+        return [operation]
+    write = replace(operation, any_reply=True)
+    member = arguments[:1] if name == "HINCRBY" else arguments[1:]
+    return [write, replace(operation, commands=((_SUMS[name], key, *member),), replies=[str(reply)], follows=write)]
 
 
 class _GivenUp(Exception):
@@ -126,10 +142,14 @@ class _Search:
         self._after = [_mask(j for j in numbers if self._before[j] >> i & 1) for i in numbers]
         self._known = _mask(i for i in numbers if history[i].known)
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
-        # A range shows only decided values, but not always the latest.
-        self._see_all = _mask(i for i in numbers if history[i].decided and history[i].commands[0][0] != "KV.RANGE")
+        self._see_all = _mask(i for i in numbers if history[i].decided)
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
+        self._began_before = [
+            _mask(i for i in numbers if history[i].began_us <= one.ended_us or not one.known) for one in history
+        ]
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
+        # A write with a context is concurrent with all that came after its read.
+        self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
         self._failed: set[tuple[int, State, _Recent]] = set()
         self._steps = 0
         self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
@@ -139,7 +159,7 @@ class _Search:
             if self._extend(0, State(), ()):
                 return Verdict(True)
         except _GivenUp:
-            return Verdict(False)
+            return Verdict(False, self._history[self._furthest[1]])
         _, number, common, recent = self._furthest
         self._steps = 0
         allowed = {repr(replies): replies for replies, _ in self._outcomes(number, common, recent)}
@@ -157,15 +177,29 @@ class _Search:
         progress = (done & self._known).bit_count()
         if progress > self._furthest[0] and self._history[ready[0]].known:
             self._furthest = progress, ready[0], common, recent
-        for number in ready:
+        for number in () if any(self._is_hopeless(number, done) for number in ready) else ready:
             if self._writes >> number & 1:
                 for state in self._explanations(number, common, recent):
-                    if self._extend(done | 1 << number, common, (*recent, (number, state))):
+                    stages = self._stages(number, state, common, recent)
+                    if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
                         return True
                 if not self._history[number].known and self._extend(done | 1 << number, common, recent):
                     return True
         self._failed.add((done, common, recent))
         return False
+
+    def _is_hopeless(self, number: int, done: int) -> bool:
+        """Is it an unexplained read, and did all remaining writes begin after it?"""
+        return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
+
+    def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
+        """A write that learns of others from the replicas replaces them in a second round. Both can be seen."""
+        operation = self._history[number]
+        if operation.decided or not state.removed - common.removed:
+            return (state,)
+        added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
+        first = State(added, state.removed & common.facts)
+        return (first, state) if state.removed - common.removed - common.facts else (state,)
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
@@ -186,14 +220,17 @@ class _Search:
                 rest.append((number, state))
             else:
                 common = common.merge(state)
-        return (common, tuple(sorted(rest))) if rest else (State(common.facts), ())
+        return (common, tuple(sorted(rest, key=lambda entry: entry[0]))) if rest else (State(common.facts), ())
 
     def _explanations(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
         """The states that an operation can leave if it replies as it did."""
         operation = self._history[number]
         found = set()
         for replies, state in self._outcomes(number, common, recent):
-            fits = not operation.known or operation.any_reply or commands.matches_all(replies, operation.replies)
+            if operation.any_reply:
+                fits = not any(isinstance(reply, commands.Error) for reply in replies or ())
+            else:
+                fits = not operation.known or commands.matches_all(replies, operation.replies)
             if fits and state not in found:
                 found.add(state)
                 yield state
@@ -210,7 +247,7 @@ class _Search:
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         seen = reduce(State.merge, [state for other, state in recent if required >> other & 1], common)
-        optional = [state for other, state in recent if not required >> other & 1]
+        optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
         # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
         blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS and operation.follows is None
         tried = set()
@@ -230,12 +267,17 @@ class _Search:
             raise _GivenUp
         operation = self._history[number]
         concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
+        if operation.decided:
+            alone = not concurrent & ~self._see_all
+        else:
+            alone = not concurrent and operation.overlaps and operation.round not in self._contexts
         step = Step(
             write=number * COMMANDS_MAX,
             now=operation.clock,
             conflicts=choose.one_of(operation.conflicts),
             ttls_ms=operation.ttls_ms,
-            alone=not (concurrent & ~self._see_all if operation.decided else concurrent or not operation.overlaps),
+            alone=alone,
+            unfinished=not operation.known,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,
