@@ -76,6 +76,24 @@ COURTESY_KEYS_MAX: Final = 10_000
 """Keys for which a node remembers this. Above this, it forgets them all."""
 ISOLATED_KEYS_MAX: Final = 10_000
 """Keys that one transaction or script uses."""
+ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
+"""Outside a transaction, an MGET, EXISTS, MSET or DEL with more keys than this goes key by key."""
+TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX
+"""The replies of one transaction, which are held until it commits."""
+TURN_LEASE_MS: Final = 100
+"""How long a contended transaction may hold back other writers of a key. It grows with its keys and its age."""
+INTENT_PATIENCE_MS: Final = 400
+"""How long a write waits for an open transaction before it aborts it. It grows in the same way."""
+INTENT_WAIT_MS_MAX: Final = 1_500
+"""The upper bound of both."""
+COMMIT_MS_MAX: Final = 30_000
+"""A transaction whose intents took longer than this does not commit. Tombstones stay much longer."""
+COMMIT_MARK_KEPT_MS: Final = 20_000
+"""How long other nodes leave a commit mark to its coordinator, which may need it to learn the outcome."""
+COMMIT_MARKS_MAX: Final = 1_024
+"""Of one key."""
+COMMIT_NAMES_BYTES_MAX: Final = 4 * MIB
+"""The names of the keys that one transaction writes. Its mark lists them."""
 WATCHED_KEYS_MAX: Final = 1_024
 """Keys that one client watches."""
 SCRIPTS_MAX: Final = 1_000
@@ -300,6 +318,10 @@ BACKUP_BYTES_PER_S_MAX: Final = 256 * MIB
 """What a node reads for its part of a backup."""
 BACKUP_FREE_FRACTION_MIN: Final = 0.05
 """Of the disk that a backup is written to: more than a node needs to accept writes, which may be on the same disk."""
+BACKUP_DRAIN_MS_MAX: Final = 1_000
+"""How long a backup waits for the commits in flight."""
+BACKUP_PAUSE_LEASE_MS: Final = 5_000
+"""Transactions go on if `quorate backup` has not renewed their pause for this long."""
 RESTORE_BATCH_RECORDS_MAX: Final = 256
 RESTORE_BATCH_BYTES_MAX: Final = MIB
 """Of the records that are restored by one command; one that is larger goes alone."""

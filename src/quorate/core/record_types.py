@@ -14,11 +14,12 @@ from msgspec import Meta
 from quorate.core.limits import (
     CELL_NAME_BYTES_MAX,
     CELLS_MAX,
+    COMMIT_MARKS_MAX,
     CONTENT_TYPE_BYTES_MAX,
     ENDED_MAX,
     REGISTER_OPERATIONS_MAX,
 )
-from quorate.core.ranges import COUNT_MAX, Amount, Body, Count, Hash, Number
+from quorate.core.ranges import COUNT_MAX, Amount, Body, Bucket, Count, Hash, Key, Number, WaitMs
 
 Actor = Annotated[int, Meta(ge=1)]
 """member number (16 bits) ‖ epoch (48 bits): one incarnation of one store, as far as it can vouch for its own
@@ -185,6 +186,54 @@ class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
     receipts: tuple[Receipt, ...]
 
 
+KeyName = tuple[Bucket, Key]
+
+
+class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A transaction holds this key (`core.transactions`)."""
+
+    transaction: Hash
+    coordinator: Number
+    primary: KeyName
+    version: VersionVector
+    """The primary's clock that the commit expects."""
+    patience_ms: Count = 0
+    """How long a healthy coordinator may need."""
+    now_ms: Count = 0
+    ttl_ms: Count = 0
+    """The time and the bucket's `ttl` when the intent was stored."""
+    write: Body = b""
+    """An encoded `PutRequest`. Empty: the key was only read."""
+
+
+class CommitMark(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """In a primary: the transaction is committed, and these keys may still have its intents."""
+
+    transaction: Hash
+    keys: tuple[KeyName, ...]
+
+
+class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What unfinished transactions keep in a register."""
+
+    intent: Intent | None = None
+    marks: Annotated[tuple[CommitMark, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
+
+
+class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Makes a put a step of a transaction. `core.transactions` lists the actions."""
+
+    action: Annotated[int, Meta(ge=1, le=12)]
+    transaction: Hash = 0
+    ticket: Hash = 0
+    intent: Intent | None = None
+    keys: tuple[KeyName, ...] = ()
+    """For the mark."""
+    finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
+    """The transactions whose marks are to be removed."""
+    lease_ms: WaitMs = 0
+
+
 class Register(Record, frozen=True):
     """The record of a key in a bucket without conflicts. Decoded as a `Record`, it has no ballot."""
 
@@ -195,6 +244,8 @@ class Register(Record, frozen=True):
     """Repeated writes whose condition was not met. An earlier attempt that arrives late must not be done."""
     senders: tuple[Sender, ...] = ()
     """From feature level 2. It is not encoded while it is empty."""
+    pending: Pending | None = None
+    """From feature level 2. It is encoded only if it is there."""
 
 
 CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX

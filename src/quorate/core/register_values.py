@@ -29,6 +29,7 @@ from quorate.core.causality.dotted_version_vectors import (
     kind_of,
     update,
 )
+from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import (
     ALWAYS,
@@ -48,7 +49,7 @@ from quorate.core.ports import Clock
 from quorate.core.receipts import Receipts
 from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.core.record_types import Sender
-from quorate.core.registers import operations_of, refused_by, senders_of, shortened
+from quorate.core.registers import operations_of, pending_of, refused_by, senders_of, shortened
 from quorate.core.store import Delivery, Failure, GetRequest, GetResult, PutRequest, PutResult, got
 
 Request = GetRequest | PutRequest
@@ -63,13 +64,15 @@ class RegisterValue:
     __slots__ = (
         "_clock",
         "_name",
-        "_next_event",
+        "_pending_before",
         "_receipts",
         "_refused_before",
         "_rules",
         "_senders",
         "dot",
+        "next_event",
         "operations",
+        "pending",
         "record",
         "refused",
     )
@@ -78,13 +81,15 @@ class RegisterValue:
         self, next_event: NextEvent, clock: Clock, key: bytes, base: Record | None, ttl_ms: int, level: int = 1
     ) -> None:
         """`base`: the value that was decided last. `ttl_ms`: the bucket's. `level`: the feature level."""
-        self._next_event = next_event
+        self.next_event = next_event
         self._clock = clock
         self._name = key_hash(key)
         self._rules = Rules(ttl_ms, level, linear=True)
         self.record = base
         self.operations = operations_of(base)
         self.refused = self._refused_before = refused_by(base)
+        self.pending = self._pending_before = pending_of(base)
+        """`core.intents` changes this, and keeps requests away from a value under an intent."""
         self._senders = senders_of(base)
         self._receipts: Receipts | None = None
         """Unpacked when a forwarded write needs them."""
@@ -96,7 +101,26 @@ class RegisterValue:
         """Is there anything to store?"""
         if self._receipts is not None and self._receipts.changed:
             return True
-        return self.dot is not None or self.refused != self._refused_before
+        return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
+
+    def now_ms(self) -> int:
+        return self._clock.wall_ms()
+
+    def ttl_ms(self) -> int:
+        return self._rules.ttl_ms
+
+    def advance(self) -> None:
+        """Give the register a new version. Its value and its lifetime stay."""
+        record = self.record
+        if record is not None and record.cells:
+            actor = self.next_event(record)[0]
+            self.dot = (actor, end_of_block(record.clock.get(actor, 0)) + 1)
+            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.cells))
+        elif record is not None and record.siblings:
+            last = record.siblings[-1]
+            self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
+        else:
+            self._write(b"", "", TOMBSTONE, 0)
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
         """The receipts to store."""
@@ -175,7 +199,7 @@ class RegisterValue:
     ) -> None:
         """Replace everything by one value."""
         seen = context_of(self.record)
-        actor, time = self._next_event(self.record)
+        actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
@@ -200,7 +224,7 @@ class RegisterValue:
         return self._done(outcomes)
 
     def _cell_write(self) -> CellWrite:
-        actor, time = self._next_event(self.record)
+        actor, time = self.next_event(self.record)
         return CellWrite(self.record, actor, time, self._clock.wall_ms(), self._rules)
 
     def _change_lifetime(self, change: Change) -> PutResult:

@@ -46,10 +46,13 @@ from quorate.core.record import (
     in_order,
     refuse_contradictions,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, Register, Sender
+from quorate.core.record_types import NO_BALLOT, Ballot, Pending, Register, Sender
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
+
+_WITH_PENDING: Final = 0x90 + len(Register.__struct_fields__)
+"""How msgpack begins an array with all fields of a register."""
 
 ROUND_MAX: Final = 1 << 48
 """No proposer gets there by counting. The next ring version begins with the first round again."""
@@ -62,15 +65,18 @@ def encode_register(
     operations: tuple[int, ...] = (),
     refused: tuple[int, ...] = (),
     senders: tuple[Sender, ...] = (),
+    pending: Pending | None = None,
 ) -> bytes:
     """The canonical bytes of `record` with this ballot, after the writes `operations`, and others that were refused."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
     siblings = aliased(clock, record.siblings)
+    if pending is not None:
+        return _encode(Register(clock, siblings, record.cells, ballot, operations, refused, senders, pending))
     if not senders:
         return _encode([clock, siblings, record.cells, ballot, operations, refused])
-    return _encode(Register(clock, siblings, record.cells, ballot, operations, refused, senders))
+    return _encode([clock, siblings, record.cells, ballot, operations, refused, senders])
 
 
 def shortened(record: Record) -> Record:
@@ -171,6 +177,26 @@ def refused_by(record: Record | None) -> tuple[int, ...]:
 
 def senders_of(record: Record | None) -> tuple[Sender, ...]:
     return record.senders if isinstance(record, Register) else ()
+
+
+def pending_of(record: Record | None) -> Pending | None:
+    return record.pending if isinstance(record, Register) else None
+
+
+def pending_in(body: bytes) -> Pending | None:
+    """The intent and marks of an encoded record. Nearly always, its first byte shows that it has no field for them."""
+    if not body or body[0] < _WITH_PENDING:
+        return None
+    try:
+        return decode_register(body).pending
+    except msgspec.DecodeError:
+        return None
+
+
+def is_being_written(body: bytes) -> bool:
+    """True if an intent may replace the value of this encoded record."""
+    pending = pending_in(body)
+    return pending is not None and pending.intent is not None and bool(pending.intent.write)
 
 
 class Majority:

@@ -39,6 +39,8 @@ class Database:
         """Key → the cells that pops are removing from it now."""
         self.locks = KeyLocks()
         self.backoff = Backoff()
+        self.contended: dict[Key, float] = {}
+        """Key → when a transaction last lost a race for it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
         """Keys → the transactions that wait for them, and that will run together."""
         self.workspaces = 0

@@ -10,7 +10,7 @@ So the session applies the rules that are the same for every command and protoco
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from copy import copy
 from math import ceil
 from typing import Any, Final, NamedTuple, Self, TypeVar
@@ -133,6 +133,12 @@ class Session:
         """True if the key is in a `conflicts=none` bucket."""
         return self.store.bucket_properties(key[0]).serialised
 
+    def spans(self, keys: Iterable[Key]) -> bool:
+        """True if a transaction can change these keys together."""
+        store = self.database.store
+        buckets = dict.fromkeys([bucket for bucket, _ in keys])
+        return all(store.bucket_properties(one).serialised for one in buckets) and store.transactions() is not None
+
     async def get(self, key: Key, r: int = 0) -> GetResult:
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self._left_ms())
@@ -173,7 +179,12 @@ class Session:
         return _checked(answer)
 
     async def pause(self, delay_ms: float = 0) -> None:
-        """Let other requests run. Does nothing inside a transaction, which cannot wait."""
+        """Let other requests run. Does nothing inside a transaction, whose body may be a script."""
+        if self.workspace is None:
+            await self.yield_loop(delay_ms)
+
+    async def yield_loop(self, delay_ms: float = 0) -> None:
+        """The same, also inside a transaction. Its copies do not change meanwhile."""
         scheduler = self.database.scheduler
 
         def start(resume: Callable[[None], None]) -> None:
@@ -182,8 +193,7 @@ class Session:
             else:
                 scheduler.call_soon(lambda: resume(None))
 
-        if self.workspace is None:
-            await steps.Wait(start)
+        await steps.Wait(start)
 
     def _left_ms(self) -> int:
         return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0

@@ -1,18 +1,20 @@
-"""EXEC in `conflicts=none` buckets: the commands of a transaction on one key run as one (`data.transactions`).
+"""EXEC in `conflicts=none` buckets: all commands on their keys run as one transaction (`data.transactions`).
 
-A batch falls into parts: commands that name a key in common, directly or through others, are in one. Each part with
-several commands runs isolated, beside the other parts. If the client watches keys, all commands on such buckets are one
-part, and nothing of the batch is done if a watched key has changed.
+Some commands cannot take part: those that name a key of an always-writable bucket, KV commands, and commands on all
+keys. They run afterwards, as `commands.transactions` describes. Those that a command of the transaction depends on run
+first instead. If a command would have to run in the middle, the batch is refused.
 
-All other commands follow, as `transactions` describes. The replies to those that have run come out of
-`RespConnection.prepared` then, with an EXEC in the place of each.
+At feature level 1, keys cannot change together. So commands that have no key in common, directly or through others,
+form separate transactions there, unless the client watches keys.
+
+The replies of a transaction come out of `RespConnection.prepared`, with an EXEC in the place of each command.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
@@ -20,6 +22,7 @@ from quorate.api.resp.command import WRITE, Command
 from quorate.api.resp.key_order import NO_KEYS
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.waiting_commands import run_in_order
+from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import Failure
@@ -30,15 +33,48 @@ from quorate.data.transactions.runner import WatchedKeyChanged, atomically
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
-_EXEC: Final = b"EXEC"
-_MIXED: Final = (
-    "nothing was done: after WATCH, a transaction cannot have commands on all keys, such as SCAN, and it cannot use "
-    "one of its keys in a KV command, or together with a key of an always-writable bucket. Send them "
-    "after EXEC"
+EXEC: Final = b"EXEC"
+_IN_THE_MIDDLE: Final = (
+    "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
+    "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
+    "Send it before MULTI or after EXEC"
+)
+_TOO_MANY_REPLIES: Final = (
+    f"nothing was done: the replies of a transaction have at most {limits.TRANSACTION_REPLIES_BYTES_MAX} bytes"
 )
 
 
-class Part:
+class _Use(NamedTuple):
+    """How a command uses the keys of `conflicts=none` buckets."""
+
+    name: str
+    keys: list[Key] | None
+    """None: all of them."""
+    writes: bool
+    takes_part: bool
+
+
+class _Uses:
+    """The keys that some commands read and write."""
+
+    def __init__(self) -> None:
+        self._written: dict[Key | None, bool] = {}
+        """None stands for all keys."""
+        self._writes = False
+
+    def add(self, use: _Use) -> None:
+        for key in [None] if use.keys is None else use.keys:
+            self._written[key] = use.writes or self._written.get(key, False)
+        self._writes = self._writes or use.writes
+
+    def depend_on(self, use: _Use) -> bool:
+        """True if the order between these commands and `use` matters."""
+        if use.keys is None:
+            return self._writes or (use.writes and bool(self._written))
+        return any(key in self._written and (use.writes or self._written[key]) for key in [*use.keys, None])
+
+
+class _Part:
     """Commands of a batch that run as one, by their places in it, and the keys that they name."""
 
     __slots__ = ("keys", "places")
@@ -48,107 +84,153 @@ class Part:
         self.places: list[int] = []
 
 
-def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> bool:
-    """Run this batch and reply, if any of it has to be isolated; else do nothing. Raises `CallerError`."""
-    parts = _parts(connection, commands, bool(watched))
-    if parts:
-        command = Command("exec", handler_of(_Batch(commands, parts, watched).run), 1, 1, "", WRITE)
-        run_in_order(connection, command, [_EXEC])
-    return bool(parts)
+def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> None:
+    """Run this batch and reply. Raises `CallerError` if nothing was done."""
+    uses = {place: use for place, arguments in enumerate(commands) if (use := _use_of(connection, arguments))}
+    parts = _parts(connection, uses, bool(watched))
+    first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
+    header = b"*%d\r\n" % len(commands)
+    if not parts:
+        connection.reply(header)
+        connection.run_again(commands)
+    elif not first:
+        _Batch(commands, 0, parts, watched, header).start(connection)
+    else:
+        connection.reply(header)
+        connection.prepared = deque([_Batch(commands, first, parts, watched, b"").start])
+        connection.run_again([*commands[:first], [EXEC]])
 
 
-def _parts(connection: RespConnection, commands: list[list[bytes]], watching: bool) -> list[Part]:
-    table, store = connection.server.commands_for(connection), connection.store
-    serialised: dict[bytes, bool] = {}
-    part_of: dict[Key, Part] = {}
-    together = Part()
-    """Of a client that watches keys."""
-    elsewhere: dict[Key, None] = {}
-    """Keys that are also used by commands which cannot be isolated."""
-    everything = False
-    for place, arguments in enumerate(commands):
-        command = table.get(arguments[0]) or table.get(arguments[0].upper())
-        if command is not None and command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags:
-            everything = True  # SCAN or FLUSHDB: what comes before it, has to run before it.
-        if command is None or not command.first_key:
-            continue
-        try:
-            keys = [connection.key(name) for name in command.keys(arguments)]
-        except CallerError:
-            continue  # It fails by itself.
-        for bucket, _ in keys:
-            if bucket not in serialised:
-                serialised[bucket] = store.bucket_properties(bucket).serialised
-        if not any(serialised[bucket] for bucket, _ in keys):
-            continue
-        if not (command.run is not None and all(serialised[bucket] for bucket, _ in keys)):
-            elsewhere.update(dict.fromkeys(keys))
-            continue
-        part = together if watching else _joined(part_of, keys)
-        part.places.append(place)
-        part.keys.update(dict.fromkeys(keys))
-    if watching:
-        if everything or not elsewhere.keys().isdisjoint(together.keys):
-            raise CallerError(_MIXED)
-        return [together]
-    if everything:
-        return []
-    parts = [part for part in dict.fromkeys(part_of.values()) if len(part.places) > 1]
-    return [part for part in parts if elsewhere.keys().isdisjoint(part.keys)]
+def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
+    table = connection.server.commands_for(connection)
+    command = table.get(arguments[0]) or table.get(arguments[0].upper())
+    if command is None:
+        return None
+    writes = "write" in command.flags
+    if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags:
+        return _Use(command.name, None, writes, False)
+    try:
+        keys = [connection.key(name) for name in command.keys(arguments)] if command.first_key else []
+    except CallerError:
+        return None  # It fails by itself.
+    buckets = [bucket for bucket in {key[0] for key in keys} if connection.store.bucket_properties(bucket).serialised]
+    registers = [key for key in keys if key[0] in buckets]
+    if command.run is not None and command.group == "scripting" and len(registers) == len(keys):
+        return _Use(command.name, keys, writes, True)  # A script may use keys that it does not name.
+    if not registers:
+        return None
+    return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys))
 
 
-def _joined(part_of: dict[Key, Part], keys: list[Key]) -> Part:
+def _parts(connection: RespConnection, uses: dict[int, _Use], watching: bool) -> list[_Part]:
+    inside = {place: use.keys or [] for place, use in uses.items() if use.takes_part}
+    if watching or connection.store.transactions() is not None:
+        whole = _Part()
+        whole.places = list(inside)
+        whole.keys = {key: None for keys in inside.values() for key in keys}
+        # One command is atomic by itself. If it is too large for that, it has to keep working.
+        is_one = len(inside) == 1 and not limits.ATOMIC_COMMAND_KEYS_MAX < len(whole.keys) <= limits.ISOLATED_KEYS_MAX
+        return [whole] if watching or (inside and not is_one) else []
+    part_of: dict[Key, _Part] = {}
+    for place, keys in inside.items():
+        _joined(part_of, keys).places.append(place)
+    return [part for part in dict.fromkeys(part_of.values()) if len(part.places) > 1]
+
+
+def _joined(part_of: dict[Key, _Part], keys: list[Key]) -> _Part:
     """The part that these keys belong to. If they were in several, it is all of them."""
     found = dict.fromkeys([part_of[key] for key in keys if key in part_of])
-    part = max(found, key=lambda one: len(one.keys)) if found else Part()
+    part = max(found, key=lambda one: len(one.keys)) if found else _Part()
     for other in found:
         if other is not part:
             part.keys.update(other.keys)
             part.places += other.places
             part_of.update(dict.fromkeys(other.keys, part))
+    part.keys.update(dict.fromkeys(keys))
     part_of.update(dict.fromkeys(keys, part))
     return part
 
 
-class _Batch:
-    """A transaction of which some parts run isolated."""
+def _runs_first(uses: dict[int, _Use], inside: set[int], watched: Mapping[Key, Context]) -> int:
+    """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
+    later, first = _Uses(), 0
+    for place in reversed(uses):
+        use = uses[place]
+        if place in inside:
+            later.add(use)
+        elif watched and use.writes and (use.keys is None or any(key in watched for key in use.keys)):
+            raise CallerError(_IN_THE_MIDDLE.format(use.name))
+        elif not first and later.depend_on(use):
+            if watched or place > min(inside):
+                raise CallerError(_IN_THE_MIDDLE.format(use.name))
+            first = place + 1
+    return first
 
-    def __init__(self, commands: list[list[bytes]], parts: list[Part], watched: Mapping[Key, Context]) -> None:
+
+class _Batch:
+    """The commands from the place `first` on, of which the `parts` are transactions."""
+
+    def __init__(
+        self, commands: list[list[bytes]], first: int, parts: list[_Part], watched: Mapping[Key, Context], header: bytes
+    ) -> None:
         self._commands = commands
+        self._first = first
         self._parts = parts
         self._watched = watched
+        self._header = header
+        """Empty: it was sent already."""
         self._bodies: dict[int, bytes] = {}
         """The replies that are known, by the places of their commands."""
+        self._bodies_bytes = 0
 
-    async def run(self, call: Call, arguments: list[bytes]) -> bytes:
+    def start(self, connection: RespConnection) -> None:
+        run_in_order(connection, Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
+
+    async def _run(self, call: Call, arguments: list[bytes]) -> bytes:
         call.hold(sum([held_bytes_of(command) for command in self._commands]))
         try:
             failures = await for_each(call, self._parts, lambda part: self._run_part(call.fork(), part))
         except WatchedKeyChanged:
             return replies.null_array(call.resp3)
-        if self._watched and failures[0] is not None:
+        places = range(self._first, len(self._commands))
+        is_whole = len(self._parts) == 1 and len(self._bodies) == len(places)
+        if self._header and failures[0] is not None and (self._watched or is_whole):
             return encoded(failures[0])
-        header = b"*%d\r\n" % len(self._commands)
-        bodies = [self._bodies[place] for place in sorted(self._bodies)]
-        if len(bodies) == len(self._commands):
-            return header + b"".join(bodies)
-        call.connection.prepared = deque(bodies)
-        call.connection.run_again(
-            [[_EXEC] if place in self._bodies else arguments for place, arguments in enumerate(self._commands)]
-        )
-        return header
+        bodies = [self._bodies.pop(place) if place in self._bodies else None for place in places]
+        known = [body for body in bodies if body is not None]
+        if len(known) == len(places):
+            return b"".join([self._header, *known])
+        call.connection.prepared = deque(known)
+        again = [self._commands[place] if body is None else [EXEC] for place, body in zip(places, bodies, strict=True)]
+        call.connection.run_again(again)
+        return self._header
 
-    async def _run_part(self, call: Call, part: Part) -> Failure | None:
+    async def _run_part(self, call: Call, part: _Part) -> Failure | None:
         """If the part fails, each of its commands replies with that failure."""
-        places, table = sorted(part.places), call.connection.server.commands
+        places, table, clock = sorted(part.places), call.connection.server.commands, call.database.clock
 
-        async def body(call: Call) -> None:
+        async def body(inside: Call) -> None:
+            turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
             for place in places:
                 arguments = self._commands[place]
-                self._bodies[place] = await execute(call, table.all[arguments[0].upper()], arguments)
+                self._keep(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
+                if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
+                    raise CallerError(_TOO_MANY_REPLIES)
+                if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
+                    raise CallerError("the connection is closed, maybe for lack of memory")
+                if clock.monotonic_ms() > turn_ends_ms:
+                    await call.yield_loop()
+                    turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
 
         failure = await call.outcome(atomically(call, part.keys, body, self._watched))
         if failure is not None:
-            self._bodies.update(dict.fromkeys(places, encoded(failure)))
-        call.hold(sum([len(self._bodies[place]) for place in places]))
+            reply = encoded(failure)
+            for place in places:
+                self._keep(call, place, reply)
         return failure
+
+    def _keep(self, call: Call, place: int, reply: bytes) -> None:
+        more_bytes = len(reply) - len(self._bodies.get(place, b""))
+        self._bodies[place] = reply
+        self._bodies_bytes += more_bytes
+        call.hold(more_bytes)

@@ -77,8 +77,8 @@ class RespConnection:
         self.subscriber: Subscriber | None = None
         self.transaction: Transaction | None = None  # The commands since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
-        self.prepared: deque[bytes] = deque()
-        """Replies to the commands of a transaction that have already run (`batches`)."""
+        self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
+        """Replies to the commands of a transaction that has run, or what starts one (`batches`)."""
         self.authenticated = False
         self.stranger = True
         """It has not run a command that needs authentication where there is a password. It goes first when connections

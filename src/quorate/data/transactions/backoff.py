@@ -1,4 +1,4 @@
-"""Decides when a node pauses after a transaction, so that other nodes can write the same key.
+"""At feature level 1, which has no turns: decides when a node pauses, so that other nodes can write the same key.
 
 The node that coordinates a key almost always wins the race to write it, and would starve the others. So a node pauses
 after each write of a contended key. It cannot see nodes that never succeed. To find them, it also pauses after every

@@ -1,30 +1,43 @@
-"""Writes the changes of a workspace to the store.
+"""Commits the changes of a workspace, on condition that every key it has used is still as it was read.
 
-Each key changes atomically, and only if it is still as it was read. Several keys change one after the other: other
-clients can see the first before the rest, and if a later write fails, the first stays and the outcome is unknown.
+- A transaction that only reads checks the versions again, and writes nothing.
+- A transaction on one key is one conditional write.
+- A transaction on several keys goes through `core.transactions`.
 
-Rejected: to refuse transactions that write several keys. Widely used scripts write a lock and a signal for its waiters,
-and need no more than this.
+At feature level 1 there are no intents. Several keys then change one after the other, and keys that were only read are
+not checked. If a later write fails, the first stays, and the outcome is unknown.
 """
 
 from __future__ import annotations
 
 from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.transactions import CommitResult
 from quorate.data.fan_out import for_each
 from quorate.data.session import Failed, Session
+from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.workspace import Workspace
 
 
-async def commit(session: Session, workspace: Workspace) -> PutResult | None:
-    """The result of the first write. If it is not `done`, nothing was written. None: there was nothing to write."""
-    writes = workspace.writes()
+async def commit(session: Session, attempts: Attempts, workspace: Workspace) -> PutResult | CommitResult:
+    """If the result is not `done`, nothing was written."""
+    writes, reads = workspace.writes(), workspace.versions()
+    if attempts.transactions is None:
+        return await _one_by_one(session, writes) if writes else CommitResult(True)
     if not writes:
-        return None
+        return CommitResult(await attempts.are_unchanged(reads))
+    if len(reads) == 1:
+        return await attempts.write_one(writes[0])
+    for write in writes:
+        del reads[write.bucket, write.key]
+    return await attempts.write_all(writes, reads)
+
+
+async def _one_by_one(session: Session, writes: list[PutRequest]) -> PutResult:
     first = await session.put(writes[0])
 
     async def write(request: PutRequest) -> None:
         if not (await session.put(request)).done:
-            raise Failed(Failure("unknown", "another client has changed one"))
+            raise Failed(Failure("unknown", "another client has changed one; `quorate level raise` prevents this"))
 
     if first.done:
         session.progress = f"the first of {len(writes)} keys is written, not all others are"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import wraps
+from math import inf
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.core import limits, steps
@@ -18,6 +19,7 @@ from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
+from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.workspace import Workspace
 
@@ -27,7 +29,7 @@ P = ParamSpec("P")
 
 INTERLEAVED: Final = "other clients could write in between"
 """Why always-writable buckets have no transactions."""
-_CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
+_TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -51,6 +53,9 @@ async def atomically(
     """
     if session.workspace is not None:
         return await body(session)
+    keys = dict.fromkeys(keys)
+    if len(keys) > limits.ISOLATED_KEYS_MAX and session.spans(keys):
+        raise CallerError(_TOO_MANY_KEYS)
     outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
         lambda reply: _Batch([_Transaction(session, body, reply)], keys, watched or {}).start()
     )
@@ -66,6 +71,14 @@ async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Ca
     if all(map(session.is_register, keys)):
         return await atomically(session, keys, body)
     return await body(session)
+
+
+async def atomically_across(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
+    """The same for a body that orders its writes so that a failure between them loses nothing.
+
+    At feature level 1 it therefore runs directly: there, a transaction would write the keys in an order of its own.
+    """
+    return await (atomically(session, keys, body) if session.spans(keys) else body(session))
 
 
 def read_modify_write(
@@ -105,6 +118,7 @@ class _Batch:
         self._session.account = EVERYTHING
         self._database = self._session.database
         self._began_ms = self._database.clock.monotonic_ms()
+        self._attempts: Attempts
         self._held_bytes = 0
         self._pause_ms = 0.0
         """How long the keys stay locked after the commit (`backoff`)."""
@@ -122,6 +136,7 @@ class _Batch:
         # A transaction that joined later could miss a write that its client has seen.
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
+        self._attempts = Attempts(self._session, self._began_ms)
         try:
             return await self._session.outcome(self._attempt_until_committed())
         except Exception:  # A bug must not leave the keys locked.
@@ -130,13 +145,11 @@ class _Batch:
 
     async def _attempt_until_committed(self) -> list[Any]:
         """The outcome of each transaction."""
-        clock = self._database.clock
-        lost_races = 0
-        reads: dict[Key, GetResult] | None = None
-        while (
-            lost_races < limits.ISOLATED_ATTEMPTS_MAX
-            and clock.monotonic_ms() - self._began_ms <= limits.ISOLATED_MS_MAX
-        ):
+        attempts, reads = self._attempts, None
+        if self._is_contended():
+            attempts.take_ticket()
+        while True:
+            attempts.begin()
             reads = reads or await self._read()
             if any(reads[key].context.clock != seen.clock for key, seen in self._watched.items()):
                 return [WatchedKeyChanged()]
@@ -146,22 +159,31 @@ class _Batch:
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
                 continue
-            written_ms = clock.monotonic_ms()
-            result = await commit(self._session, workspace)
-            if result is None:
-                return outcomes
+            written_ms = self._database.clock.monotonic_ms()
+            result = await commit(self._session, attempts, workspace)
+            if attempts.transactions is None and isinstance(result, PutResult) and len(self._keys) == 1:
+                reads = None if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.
+                if result.done:
+                    self._choose_pause(result, attempts.lost_races > 0, written_ms)
             if result.done:
-                self._choose_pause(result, lost_races > 0, written_ms)
                 return outcomes
-            lost_races += 1
-            if len(self._keys) == 1 and result.before is not None:
-                reads = {self._keys[0]: result.before}  # The refusal saves a read.
-            await self._session.pause()
-        raise Failed(_CONTENDED)
+            self._note_contention()
+            await attempts.lose_race()
+
+    def _is_contended(self) -> bool:
+        """Then an attempt without a ticket would probably be wasted."""
+        contended, now_ms = self._database.contended, self._database.clock.monotonic_ms()
+        return bool(self._keys) and now_ms - contended.get(self._keys[0], -inf) < limits.COURTESY_MS
+
+    def _note_contention(self) -> None:
+        contended = self._database.contended
+        if len(contended) >= limits.COURTESY_KEYS_MAX:
+            contended.clear()
+        contended[self._keys[0]] = self._database.clock.monotonic_ms()
 
     async def _read(self) -> dict[Key, GetResult]:
         async def read(key: Key) -> GetResult:
-            found = await self._session.get(key)
+            found = await self._attempts.read(key, len(self._keys))
             self._hold(size_of(found))
             if self._held_bytes > limits.COMMAND_BYTES_MAX:
                 raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
@@ -172,11 +194,13 @@ class _Batch:
 
     def _workspace(self, reads: dict[Key, GetResult]) -> Workspace:
         database = self._database
-        if len(reads) == 1:
+        if len(reads) == 1 and self._attempts.transactions is None:
             ((key, found),) = reads.items()
             database.backoff.on_read(b":".join(key), found.context.clock, database.clock.monotonic_ms())
         database.workspaces += 1
-        return Workspace(self._session.store, reads, self._listings, database.clock.wall_ms(), database.workspaces)
+        workspace = Workspace(self._session.store, reads, self._listings, database.clock.wall_ms(), database.workspaces)
+        workspace.watched = self._watched
+        return workspace
 
     async def _run_bodies(self, workspace: Workspace) -> list[Any]:
         """If the bodies would block the node for too long, the last ones move to a new batch."""
@@ -195,7 +219,7 @@ class _Batch:
         """Prepare the keys and listings that the bodies have lacked."""
         require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need", INTERLEAVED)
         if workspace.missing_keys and len(self._keys) + len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
-            raise CallerError(f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys")
+            raise CallerError(_TOO_MANY_KEYS)
         self._keys += workspace.missing_keys
         for name, lister in workspace.missing_listings.items():
             self._listings[name] = await lister()
@@ -206,31 +230,37 @@ class _Batch:
     def _choose_pause(self, result: PutResult, contended: bool, written_ms: float) -> None:
         """Another node needs about twice the time of this write for its own read and write."""
         now_ms, backoff = self._database.clock.monotonic_ms(), self._database.backoff
-        if len(self._keys) == 1 and backoff.on_written(
+        if backoff.on_written(
             b":".join(self._keys[0]), result.context.clock, contended, now_ms
         ):
             self._pause_ms = min(2 * (now_ms - written_ms), limits.COURTESY_PAUSE_MS_MAX)
 
     def _finish(self, outcomes: list[Any] | Failure) -> None:
         self._hold(-self._held_bytes)
+        self._attempts.end()
         try:
             if not isinstance(outcomes, Failure):
                 for transaction, outcome in zip(self._transactions, outcomes, strict=True):
                     if self._session.has_written and not isinstance(outcome, Failure):
                         transaction.session.has_written = True
-                    transaction.reply(outcome)
+                    self._reply(transaction, outcome)
             elif outcomes.kind in ("caller", "wrong type") and len(self._transactions) > 1:
                 # The batch was refused, for example for its size. Each transaction may still succeed alone.
                 for transaction in self._transactions:
                     self._start_again([transaction], alone=True)
             else:
                 for transaction in self._transactions:
-                    transaction.reply(outcomes)
+                    self._reply(transaction, outcomes)
         finally:
             if self._pause_ms:
                 self._database.scheduler.call_later(self._pause_ms, self._unlock)
             else:
                 self._unlock()
+
+    def _reply(self, transaction: _Transaction, outcome: Any) -> None:
+        failed = isinstance(outcome, Failure | WatchedKeyChanged)
+        self._database.store.count("transaction_aborts" if failed else "transaction_commits")
+        transaction.reply(outcome)
 
     def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
         batch = _Batch(transactions, self._keys, {}, alone)

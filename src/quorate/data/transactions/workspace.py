@@ -1,7 +1,7 @@
 """A workspace holds copies of a transaction's keys. Operations use it in place of the node.
 
 It answers immediately, with the code that replicas use (`core.register_values`), so a command means the same inside a
-transaction as outside. Its clock stands still. `reads` and `writes` are all that a commit needs.
+transaction as outside. Its clock stands still. `versions` and `writes` are all that a commit needs.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.record import Actor, Record
+from quorate.core.record import Actor, Context, Record
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import (
     Failure,
@@ -58,6 +58,7 @@ class Workspace:
     ) -> None:
         """`number` differs for each workspace: caches must not confuse the cells that two of them have written."""
         self.reads = reads
+        self.watched: Iterable[Key] = ()
         self.missing_keys: dict[Key, None] = {}
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
@@ -79,6 +80,10 @@ class Workspace:
             if draft.written and (put := put_of(key, draft, found, self._now_ms)):
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
         return puts
+
+    def versions(self) -> dict[Key, Context]:
+        """Of all keys that the outcome depends on: those that were used, and those in `watched`."""
+        return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
     def has_written_other_than(self, key: Key) -> bool:
         return any(draft.written for other, draft in self._drafts.items() if other != key)
@@ -134,6 +139,9 @@ class Workspace:
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return self._store.bucket_properties(bucket)
+
+    def transactions(self) -> None:
+        """Transactions do not nest."""
 
     def count(self, event: str) -> None:
         self._store.count(event)

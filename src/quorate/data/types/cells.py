@@ -16,10 +16,10 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX, CELLS_MAX, COMMAND_BYTES_MAX
 from quorate.core.record_types import Cells, CellValue
 from quorate.core.store import Failure, GetResult, LifetimeRequest, PutRequest
-from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
+from quorate.data.transactions import many_keys
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
 
@@ -46,20 +46,20 @@ async def read_before_write(session: Session, key: Key, kinds: bytes) -> Cells:
 
 
 async def read_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[Cells]:
-    """Reads the keys one by one, not at one moment."""
+    results: dict[Key, GetResult] = {}
     total_bytes = 0
 
-    async def read_one(key: Key) -> Cells:
+    def take(key: Key, found: GetResult) -> None:
         nonlocal total_bytes
-        found = await session.get(key)
-        cells, size = of_type(found, kinds), size_of(found)
-        total_bytes += size
+        more_bytes = size_of(found) - (size_of(results[key]) if key in results else 0)
+        total_bytes += more_bytes
         if total_bytes > COMMAND_BYTES_MAX:
             raise CallerError(f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer")
-        session.hold(size)
-        return cells
+        session.hold(more_bytes)
+        results[key] = found
 
-    return await for_each(session, keys, read_one)
+    await many_keys.read_all(session, keys, take)
+    return [of_type(results[key], kinds) for key in keys]
 
 
 async def count(session: Session, key: Key, kind: bytes) -> int:

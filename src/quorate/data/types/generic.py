@@ -11,10 +11,11 @@ from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, WITHD
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import GetResult, PutRequest
-from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, string_put
 from quorate.data.session import Failed, Session, size_of
+from quorate.data.transactions import many_keys
+from quorate.data.transactions.runner import atomically_across
 from quorate.data.types import strings
 
 
@@ -28,26 +29,25 @@ async def type_of(session: Session, key: Key) -> str:
 
 async def count_existing(session: Session, keys: Sequence[Key]) -> int:
     """A key that is named twice counts twice."""
-
-    async def exists(key: Key) -> bool:
-        return (await session.get(key)).found
-
-    return sum(await for_each(session, keys, exists))
+    exists: dict[Key, bool] = {}
+    await many_keys.read_all(session, keys, lambda key, found: exists.update({key: found.found}))
+    return sum([exists[key] for key in keys])
 
 
 async def delete(session: Session, keys: Sequence[Key]) -> int:
     """Returns how many of the keys existed."""
-
-    async def delete_one(key: Key) -> bool:
-        return (await session.put(PutRequest(*key, changes=DELETE))).outcomes == (1,)
-
-    return sum(await for_each(session, list(dict.fromkeys(keys)), delete_one))
+    writes = [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)]
+    return await many_keys.write_all(session, writes)
 
 
 async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
     """Copy a value with its content type and lifetime. False: the source is absent, or the target exists."""
     if source == target:
         raise CallerError("source and destination objects are the same")
+    return await atomically_across(session, [source, target], lambda inside: _copy(inside, source, target, overwrite))
+
+
+async def _copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
     found = await session.get_before_write(source)
     if not found.found:
         return False
@@ -60,12 +60,14 @@ async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> b
 
 
 async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:
-    """False: the target exists, and must not be overwritten.
-
-    Writes the target first, so the value is never missing. What other clients add to the source meanwhile stays there.
-    """
+    """False: the target exists, and must not be overwritten."""
     if not overwrite:
         require_no_conflicts(session.store, [target])
+    return await atomically_across(session, [source, target], lambda inside: _rename(inside, source, target, overwrite))
+
+
+async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
+    """Writes the target first, so the value is never missing. What other clients add to the source meanwhile stays."""
     found = await session.get_before_write(source)
     if not found.found:
         raise CallerError("no such key")
@@ -76,7 +78,7 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
         return False
     session.progress = "the value was copied, but the old key may still exist; repeat the command"
     try:
-        await session.put(PutRequest(*source, changes=_withdrawn(found)))
+        await session.put(PutRequest(*source, changes=DELETE if session.workspace else _withdrawn(found)))
     except Failed as error:
         if error.failure.kind != "wrong type":  # Otherwise, another client has replaced the source.
             raise

@@ -11,7 +11,7 @@ from quorate.core.limits import CELLS_MAX
 from quorate.core.record_types import Cells
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.transactions.runner import atomically_across, atomically_if_possible
 from quorate.data.types import cells, pops
 
 Members = dict[bytes, None]
@@ -43,8 +43,13 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 
 
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
-    """Returns whether the source had the member. Adds it to the target first, so it is never in neither set."""
+    """Returns whether the source had the member."""
     cells.check_cell_name(len(member))
+    return await atomically_across(session, [source, target], lambda inside: _move(inside, source, target, member))
+
+
+async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
+    """Adds the member to the target first, so it is never in neither set."""
     found = await cells.read_before_write(session, source, SET)
     if not found:
         return False

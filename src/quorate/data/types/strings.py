@@ -8,6 +8,7 @@ bucket, an operation that reads and then writes leaves a concurrent value as a s
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -17,11 +18,11 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.core.record import Sibling
 from quorate.core.store import GetResult, KeyStore, PutRequest
-from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put, ttl_until
 from quorate.data.session import Session
-from quorate.data.transactions.runner import read_modify_write
+from quorate.data.transactions import many_keys
+from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
 
 Test = Callable[[bytes | None], bool]
@@ -48,20 +49,22 @@ async def get(session: Session, key: Key) -> bytes | None:
 
 async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
     """A key of another type counts as absent."""
-    total_bytes = 0
+    values: dict[Key, bytes | None] = {}
+    copies, total_bytes = Counter(keys), 0
 
-    async def get_one(key: Key) -> bytes | None:
+    def take(key: Key, found: GetResult) -> None:
         nonlocal total_bytes
-        sibling = latest(session.store, (await session.get(key)).siblings)
-        if sibling is None:
-            return None
-        total_bytes += len(sibling.value)
+        sibling = latest(session.store, found.siblings)
+        value = None if sibling is None else sibling.value
+        more_bytes = copies[key] * (len(value or b"") - len(values.get(key) or b""))
+        total_bytes += more_bytes
         if total_bytes > COMMAND_BYTES_MAX:
             raise CallerError(f"the values have more than {COMMAND_BYTES_MAX} bytes; ask for fewer keys")
-        session.hold(len(sibling.value))
-        return sibling.value
+        session.hold(more_bytes)
+        values[key] = value
 
-    return await for_each(session, keys, get_one)
+    await many_keys.read_all(session, keys, take)
+    return [values[key] for key in keys]
 
 
 async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
@@ -82,14 +85,25 @@ async def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, co
 async def put_many(session: Session, values: Mapping[Key, bytes]) -> None:
     for value in values.values():
         session.database.check_value(value)
-    size = sum(map(len, values.values()))
-    session.hold(size)
+    session.hold(sum(map(len, values.values())))
+    await many_keys.write_all(session, [PutRequest(*key, value) for key, value in values.items()])
 
-    async def put_one(key: Key) -> None:
-        session.hold(-len(values[key]))  # The put counts it from here on.
-        await put(session, key, values[key])
 
-    await for_each(session, list(values), put_one)
+async def put_many_if_absent(session: Session, values: Mapping[Key, bytes]) -> bool:
+    """Write all keys, or none if any exists. Returns whether it has written."""
+    if len(values) == 1:
+        return await put(session, *next(iter(values.items())), condition=IF_ABSENT)
+    require_no_conflicts(session.store, values)
+    if not session.spans(values):
+        raise CallerError("MSETNX with several keys needs feature level 2: run `quorate level raise`")
+
+    async def put_if_all_absent(session: Session) -> bool:
+        if any([(await session.get(key)).found for key in values]):
+            return False
+        await put_many(session, values)
+        return True
+
+    return await atomically(session, values, put_if_all_absent)
 
 
 async def exchange(

@@ -49,6 +49,7 @@ from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register
+from quorate.core.registers import pending_in
 from quorate.core.tombstone_collection import collectable
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
@@ -203,6 +204,9 @@ class Sweep:
                     return False
                 self._strays.append((key, digest))
                 return len(self._strays) >= COLLECT_BATCH_ENTRIES
+            if bucket.serialised and pending_in(body) is not None:
+                self._storage.registers.note_pending(key, body)
+                return False
             if self._view.ring.transition is not None:
                 return False
             if placement.keepers[0] != self._ports.number:

@@ -38,6 +38,7 @@ from quorate.core.limits import (
 )
 from quorate.core.messages import Collect, CollectAsk, CollectReply, Message, Status
 from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.registers import pending_in
 from quorate.core.tombstone_collection import collectable, collected
 from quorate.node.fence import Fence
 from quorate.node.load import Load
@@ -334,12 +335,14 @@ class TombstoneCollector:
         return records.remove(key, digest, _ignore, None)
 
     def _read(self, key: bytes, digest: int) -> Record | None:
-        """The record under `key` if it is whole and has this digest."""
+        """The record under `key` if it is whole, has this digest, and no transaction needs it."""
         try:
             stored = self._storage.records.read(key)
         except DamagedRecord:
             return None
         if stored is None or stored[0] != digest:
+            return None
+        if self._view.bucket_of(key).serialised and pending_in(stored[2]) is not None:
             return None
         try:
             return decode_record(stored[2])

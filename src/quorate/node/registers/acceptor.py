@@ -11,7 +11,7 @@ from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageErr
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.record_types import NO_BALLOT, Ballot
-from quorate.core.registers import ROUND_MAX, register_of_peer
+from quorate.core.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.fence import Fence
 from quorate.node.peers.dispatch import Handler
 from quorate.node.ports import Ports
@@ -70,6 +70,9 @@ class Acceptor:
             return
         synced = self._view.bucket_of(key).synced
         if synced and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            self._send(member, RegisterReply(message.id, Status.OVERLOADED))
+            return
+        if self._registers.frozen and register.pending != pending_of(held.register):
             self._send(member, RegisterReply(message.id, Status.OVERLOADED))
             return
         if self._registers.abstains(key):

@@ -23,6 +23,7 @@ from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
+from quorate.core.transactions import WRITE
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -33,6 +34,7 @@ from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeats
 from quorate.node.serving.cell_operation import CellOperation
+from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
 from quorate.node.serving.get_operation import GetOperation, GetReply
@@ -43,6 +45,7 @@ from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.storage.new_versions import FirstRound
 from quorate.node.storage.records import Previous
 from quorate.node.storage.storage import Storage
+from quorate.node.transactions.gate import Gate
 from quorate.node.view import BucketView, ClusterView, Placement
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
@@ -62,7 +65,9 @@ def _nothing_done(error: CallerError | Overloaded | StorageError) -> Failure:
 
 def _changes_cells(request: GetRequest | PutRequest) -> bool:
     """Is it one of those that wait for each other in a bucket with conflicts?"""
-    return isinstance(request, PutRequest) and bool(request.changes) and not request.condition
+    if not isinstance(request, PutRequest) or request.delivery is not None or request.step is not None:
+        return False
+    return bool(request.changes) and not request.condition
 
 
 def _is_plain_over_cells(request: PutRequest, record: Record) -> bool:
@@ -138,6 +143,8 @@ class Coordinator:
         self.storage = storage
         self.filling = filling
         self.queues = KeyQueues(self, self._begin_queued)
+        self.gate = Gate(self)
+        self.deliveries = Deliveries(ports.number)
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -180,7 +187,11 @@ class Coordinator:
 
     def _begin_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         if self.view.bucket_of(key).serialised:
-            RegisterOperation(self, key, requests, done).start()
+            admitted = self.gate.admit(key, requests)
+            if admitted:
+                RegisterOperation(self, key, admitted, done).start()
+            else:
+                done(key)
             return
         changes = [one for one in requests if _changes_cells(one.request)]
         for one in requests:
@@ -236,6 +247,8 @@ class Coordinator:
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
         if request.condition and not bucket.serialised:
             refusal = Failure("caller", needs_serialised(request.bucket))
+        elif (request.delivery is not None or request.step is not None) and not bucket.serialised:
+            refusal = Failure("unavailable", WITH_CONFLICTS)
         if refusal is not None:
             reply(self.load.put_failed(refusal))
             return
@@ -306,6 +319,10 @@ class Coordinator:
             else:
                 self._coordinate_put(request, reply, bucket, placement, partition, w, left_ms)
 
+        is_unnamed = bucket.serialised and not request.operation and request.delivery is None
+        is_step = request.step is not None and request.step.action != WRITE  # Its sender finds out the outcome.
+        if is_unnamed and not is_step and not remaining_ms and self.view.metadata.level > 1:
+            request, reply = self.deliveries.open(request, reply, self.storage.epochs.born, self.view.version)
         strict = bucket.strict or request.strict
         self._forward(placement, request, timeout_ms, reply, remaining_ms, coordinate, strict)
 

@@ -33,6 +33,7 @@ from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.core.record import Record, encode_record
+from quorate.core.registers import is_being_written
 from quorate.core.store import Failure, GetRequest, GetResult, got
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.view import BucketView, Placement
@@ -368,6 +369,9 @@ class GetOperation(GetTally):
             record = self._merge()
         except _Unreadable as found:
             return self._pass_over(found.digest)
+        if self.bucket.serialised and is_being_written(self.merged):
+            self._settle()  # The proposer finds out whether the transaction is committed.
+            return DONE
         if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
             record = resolve_last_write_wins(record)
         now_ms = self.coordinator.ports.clock.wall_ms()

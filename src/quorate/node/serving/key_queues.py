@@ -47,6 +47,12 @@ class WaitingRequest:
     def wait(self, timeout_ms: int) -> None:
         self._id = self._coordinator.peers.requests.open(self, timeout_ms)
 
+    def hold(self) -> None:
+        """It was not done, and waits outside the queue for `KeyQueues.resume`."""
+        self.begun = False
+        if not self._id:
+            self.wait(max(1, int(self.ends_ms - self._coordinator.ports.clock.monotonic_ms())))
+
     def answer(self, result: Any) -> None:
         """Reply, unless its time limit has."""
         if not self._answered:
@@ -98,6 +104,13 @@ class KeyQueues:
             one.wait(timeout_ms)
         else:
             reply(self._coordinator.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+
+    def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
+        """Put requests that were held at the front of the queue."""
+        is_idle = key not in self.waiting
+        self.waiting.setdefault(key, [])[:0] = requests
+        if is_idle:
+            self._next(key)
 
     def _next(self, key: bytes) -> None:
         """The operation of `key` that was under way has answered."""

@@ -43,6 +43,7 @@ from quorate.core.messages import (
 from quorate.core.ports import Space
 from quorate.core.quorum.second_round import Told, told
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
+from quorate.core.registers import is_being_written
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.ports import Ports
@@ -346,6 +347,8 @@ class Replica:
             key = stored_key[2:]
         try:
             digest, _, body = unpack(stored_key, stored)
+            if is_being_written(body):
+                return ScannedKey(key, UNKNOWN_DIGEST, True)
             record = decode_record(body)
             if self._view.bucket(bucket).last_write_wins:
                 record = resolve_last_write_wins(record)  # It may be older than the bucket's property.

@@ -20,8 +20,8 @@ from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.ports import Engine
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Record, VersionVector
-from quorate.core.record_types import NO_BALLOT, Ballot, Register
-from quorate.core.registers import ballot_of, decode_register, is_later, operations_of, register_of_peer
+from quorate.core.record_types import NO_BALLOT, Ballot, Pending, Register
+from quorate.core.registers import ballot_of, decode_register, is_later, operations_of, pending_in, register_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.promises import Promises
 from quorate.node.storage.records import CommitCallback, RecordStore
@@ -55,6 +55,10 @@ class RegisterStore:
         self.syncing: dict[bytes, int] = {}
         """Storage key → how many copies were accepted that are to be synced first. A loss of power may take them back,
         and this node would not know: nobody is shown them before."""
+        self.open: dict[bytes, Pending] = {}
+        """Storage key → its intent and marks. After a restart, the sweep adds those that are stored."""
+        self.frozen = False
+        """No intent or mark may change (`node.transactions.backup_pause`)."""
         self.abstains: Callable[[bytes], bool] = lambda key: False
         """May this node have forgotten what it has promised about a key, or accepted? Then it does not vote."""
         self.on_damaged: Callable[[bytes], None] = lambda key: None
@@ -121,10 +125,19 @@ class RegisterStore:
         """
         if self.promises.given:
             self.promises.keep(key, ballot)
+        self.note_pending(key, body)
         if synced:
             self.syncing[key] = self.syncing.get(key, 0) + 1
             callback, argument = self._on_synced, (key, callback, argument)
         self._records.write(key, body, marker, synced, callback, argument, held.digest)
+
+    def note_pending(self, key: bytes, body: bytes) -> None:
+        """`body` is what this node stores."""
+        pending = pending_in(body)
+        if pending is not None:
+            self.open[key] = pending
+        elif self.open:
+            self.open.pop(key, None)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
         """Remember the operation ids that are lost when `register` takes the place of what is held."""

@@ -98,15 +98,10 @@ async def mset(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def msetnx(call: Call, arguments: list[bytes]) -> bytes:
-    """Only for one key: two keys cannot change in one step."""
     if len(arguments) % 2 == 0:
         raise CallerError("wrong number of arguments for 'msetnx' command: each key needs a value")
-    if len(arguments) > 3:
-        raise CallerError(
-            "MSETNX with several keys is not supported: other clients could see or change one of them before the next "
-            "is set. Use SETNX for each key, or one hash with HSETNX"
-        )
-    return await setnx(call, arguments)
+    values = dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True))
+    return replies.integer(await strings.put_many_if_absent(call, values))
 
 
 async def getset(call: Call, arguments: list[bytes]) -> bytes:
@@ -154,7 +149,7 @@ COMMANDS = [
     on_key("setex", setex, 4, 4, "Set a key with a lifetime in seconds", WRITE, _GROUP),
     on_key("psetex", psetex, 4, 4, "Set a key with a lifetime in milliseconds", WRITE, _GROUP),
     on_keys("mset", mset, 3, ANY_NUMBER, "Set several keys, each by itself", WRITE, _GROUP, (1, -1, 2)),
-    on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set a key if it does not exist", WRITE, _GROUP, (1, -1, 2)),
+    on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
     on_key("delex", delex, 2, 4, "Delete a key if its value is this one", WRITE, _GROUP),
     on_key("getdel", getdel, 2, 2, "Delete a key and answer its value", WRITE, _GROUP),
     on_key("append", append, 3, 3, "Append to a value", WRITE, _GROUP),

@@ -4,7 +4,7 @@ EXEC replies with the header of an array, and has the connection run the queued 
 now. Their replies follow as the elements of the array. So a batch has the limits, the rights and the order of any
 pipeline (`key_order`), however long it is, and needs no memory for its replies.
 
-In `conflicts=none` buckets, the commands of a batch on one key run isolated, and WATCH is possible (`batches`).
+In `conflicts=none` buckets, the commands of a batch are one transaction, and WATCH is possible (`batches`).
 Elsewhere, other clients can read and write between two commands of a batch.
 
 Clients often send a whole transaction before they read the first reply. If MULTI were refused and the rest executed,
@@ -50,16 +50,19 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.release()
     if transaction.refused:
         connection.reply(replies.error("EXECABORT", f"Transaction discarded because {transaction.refused}"))
-    elif not run_batch(connection, transaction.commands, watched):
-        connection.reply(b"*%d\r\n" % len(transaction.commands))
-        connection.run_again(transaction.commands)
+    else:
+        run_batch(connection, transaction.commands, watched)
 
 
 def _next_reply(connection: RespConnection, arguments: list[bytes]) -> None:
-    """EXEC outside of a transaction: an error, unless it stands for a command that has run already (`batches`)."""
+    """EXEC outside of a transaction: an error, unless it stands for a part of a batch (`batches`)."""
     if not connection.prepared:
         raise CallerError("EXEC without MULTI")
-    connection.reply(connection.prepared.popleft())
+    prepared = connection.prepared.popleft()
+    if isinstance(prepared, bytes):
+        connection.reply(prepared)
+    else:
+        prepared(connection)
 
 
 def _discard(connection: RespConnection, arguments: list[bytes]) -> None:

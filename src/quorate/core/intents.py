@@ -1,0 +1,210 @@
+"""What the steps of a transaction (`core.transactions`) do to one register, and how an intent affects other requests.
+
+An intent does not change the key's version. It holds the put, which becomes an event when it is applied. That cannot
+fail: the put was tried when the intent was stored, the value cannot change under an intent, and the put is applied with
+the time and the bucket's `ttl` of that trial.
+
+A proposer may apply a step twice, so each one recognises its own effect.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.dotted_version_vectors import context_of
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.changes import ALWAYS, Outcomes
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.generations import has_expired, lives
+from quorate.core.limits import COMMIT_MARKS_MAX
+from quorate.core.record_types import EMPTY_CONTEXT, Actor, CommitMark, Intent, Pending, Record, Step
+from quorate.core.register_values import NextEvent, RegisterValue, Request, Result
+from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.transactions import (
+    ABORTED,
+    APPLY,
+    CHECK,
+    COMMIT,
+    COMMITTED,
+    DISCARD,
+    FORGET,
+    GUARD,
+    OPEN,
+    PREPARE,
+    RESERVE,
+    WRITE,
+)
+
+REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
+DONE: Final = PutResult(EMPTY_CONTEXT, 0)
+_NOTHING: Final = Pending()
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
+
+
+class Blocked(NamedTuple):
+    """A request has met an intent, and was not done."""
+
+    intent: Intent
+    before: GetResult | None
+    """The answer to a get as long as the transaction is open. None: the request has to wait for the verdict."""
+
+
+def apply(value: RegisterValue, request: Request) -> Result | Blocked:
+    """`value.apply`, for a step or for a register with `pending` transactions."""
+    intent = (value.pending or _NOTHING).intent
+    if isinstance(request, GetRequest):
+        return value.apply(request) if intent is None else _get_under(intent, value, request)
+    step = request.step
+    if step is not None and step.action not in (RESERVE, WRITE):
+        return _step(value, request, step)
+    if intent is not None:
+        return Blocked(intent, None)
+    if step is not None and step.action == RESERVE:
+        found = value.apply(GetRequest(request.bucket, request.key))
+        return replace(DONE, before=found) if isinstance(found, GetResult) else found
+    return value.apply(request)
+
+
+def committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
+    """`record` after the put in `intent`."""
+    value = _as_prepared(record, intent, key, next_event)
+    if intent.write:
+        value.apply(_decode(intent.write))
+    return value
+
+
+def is_marked(pending: Pending | None, transaction: int) -> bool:
+    return pending is not None and any(mark.transaction == transaction for mark in pending.marks)
+
+
+def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
+    if value.record is not None and has_expired(value.record, value.now_ms()):
+        return Blocked(intent, None)  # An expiry is a write.
+    found = value.apply(request)
+    return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
+
+
+def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if step.action in (PREPARE, GUARD):
+        return _prepare(value, request, step)
+    if step.action == COMMIT:
+        return _commit(value, request, step)
+    if step.action in (APPLY, DISCARD):
+        _resolve(value, request.key, step)
+        return DONE
+    if step.action == FORGET:
+        _forget(value, step)
+        return DONE
+    return replace(DONE, outcomes=(_verdict(value, request, step),))
+
+
+def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    pending, intent = value.pending or _NOTHING, step.intent
+    if intent is None:
+        return Failure("caller", "the step has no intent")
+    if pending.intent is not None:
+        if pending.intent.transaction != intent.transaction:
+            return REFUSED
+        intent = pending.intent
+    else:
+        # The time comes first: the key must not expire between the read and the trial.
+        intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
+        value.apply(GetRequest(request.bucket, request.key))
+        if request.context is not None and request.context.clock != context_of(value.record).clock:
+            return REFUSED
+    outcomes: Outcomes = ()
+    if step.action == PREPARE:
+        write = replace(request, context=None, condition=ALWAYS, step=None)
+        trial = _as_prepared(value.record, intent, request.key, _trial_event).apply(write)
+        if not isinstance(trial, PutResult):
+            return trial
+        intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
+    if value.record is None:
+        value.record = Record({}, [])  # It has the version of an absent key.
+    _set(value, intent, pending.marks)
+    return replace(DONE, outcomes=outcomes)
+
+
+def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if is_marked(value.pending, step.transaction):
+        return DONE
+    _forget(value, step)
+    pending = value.pending or _NOTHING
+    if pending.intent is not None:
+        return REFUSED
+    if len(pending.marks) >= COMMIT_MARKS_MAX:
+        return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
+    result = value.apply(request)
+    if not isinstance(result, PutResult):
+        return result
+    if not result.done:
+        return REFUSED
+    if value.dot is None:
+        value.advance()  # The proposer recognises its own proposal by the event.
+    _set(value, None, (*pending.marks, CommitMark(step.transaction, step.keys)))
+    return DONE
+
+
+def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
+    if is_marked(value.pending, step.transaction):
+        return COMMITTED
+    record, expected = value.record, (request.context or EMPTY_CONTEXT).clock
+    clock = context_of(record).clock
+    if clock == expected:
+        if step.action == CHECK:
+            return OPEN
+        value.advance()
+    elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
+        # While replicas collect a tombstone, it can vanish and return. A new one rules out the expected version.
+        value.advance()
+    return ABORTED
+
+
+def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
+    pending = value.pending or _NOTHING
+    intent = pending.intent
+    if intent is None or intent.transaction != step.transaction or value.record is None:
+        return
+    if step.action == APPLY:
+        after = committed(value.record, intent, key, value.next_event)
+        value.record, value.dot = after.record, after.dot or value.dot
+    _set(value, None, pending.marks)
+
+
+def _forget(value: RegisterValue, step: Step) -> None:
+    if value.pending is not None and step.finished:
+        marks = tuple([mark for mark in value.pending.marks if mark.transaction not in step.finished])
+        _set(value, value.pending.intent, marks)
+
+
+def _set(value: RegisterValue, intent: Intent | None, marks: tuple[CommitMark, ...]) -> None:
+    value.pending = Pending(intent, marks) if intent is not None or marks else None
+
+
+class _StoppedClock:
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+
+def _as_prepared(record: Record | None, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
+    """`record` at the time of `intent`. With a later time, a write could outlive an expiry that followed the commit."""
+
+    def event(before: Record | None) -> tuple[Actor, int]:
+        return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
+
+    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, FEATURE_LEVEL_MAX)
+
+
+def _trial_event(record: Record | None) -> tuple[Actor, int]:
+    return ACTOR_MAX, 0

@@ -1,0 +1,86 @@
+"""Transactions over several registers: what the data layer asks of a node, and the steps that nodes send each other.
+
+1. `PREPARE` or `GUARD` puts an *intent* on every key but one, on condition that the key is still as it was read. An
+   intent names the transaction, its remaining key (the *primary*), and the version that the primary must have.
+2. `COMMIT` writes the primary on the same condition, and adds a *mark*. This one write decides the transaction.
+3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the mark.
+
+So the primary always tells the verdict: with the mark, the transaction is committed. Without it, the transaction is
+open while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a
+new version. `core.intents` has the rules of each step, and docs/design/transactions.md the reasons.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from quorate.core.changes import Outcomes
+from quorate.core.record_types import Context, KeyName
+
+if TYPE_CHECKING:
+    from quorate.core.store import Failure, GetResult, PutRequest
+
+# The actions of a `core.record_types.Step`.
+PREPARE: Final = 1
+"""Store the put as an intent."""
+GUARD: Final = 2
+"""Store an intent that writes nothing, for a key that was only read."""
+COMMIT: Final = 3
+CHECK: Final = 4
+"""Ask the primary for the verdict. The put's context is the version that the commit expects."""
+ABORT: Final = 5
+"""The same, but abort the transaction if it is still open."""
+CONCLUDE: Final = 6
+"""An `ABORT` by the transaction's own coordinator, whose `COMMIT` got no answer."""
+APPLY: Final = 7
+DISCARD: Final = 8
+FORGET: Final = 9
+RESERVE: Final = 10
+"""Wait for a turn at the key (`node.transactions.gate`), and read it."""
+RELEASE: Final = 11
+"""Give up the turn."""
+WRITE: Final = 12
+"""An ordinary put that uses the turn."""
+
+# Verdicts, as the only outcome of `CHECK`, `ABORT` and `CONCLUDE`.
+OPEN: Final = 0
+COMMITTED: Final = 1
+ABORTED: Final = 2
+
+
+class CommitRequest(NamedTuple):
+    writes: Sequence[PutRequest]
+    """One for each key. At least one has the condition `IF_UNCHANGED`. Those without it replace whatever is there."""
+    reads: Mapping[KeyName, Context]
+    """Other keys, which must still be as they were read."""
+    ticket: int = 0
+    """Of the turns that the transaction has reserved."""
+    waited_ms: int = 0
+    """Since its first attempt. Other transactions are that much more patient with it."""
+
+
+class CommitResult(NamedTuple):
+    done: bool
+    """False: nothing was written, and another attempt may succeed."""
+    outcomes: Sequence[Outcomes] = ()
+    """Of the first change of each write but the primary's."""
+
+
+class Transactions(Protocol):
+    """What a node offers from feature level 2 on."""
+
+    def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+        """Write all keys or none, at one moment between the call and the reply."""
+        ...
+
+    def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
+        """Read a key, and hold back other writers until this ticket writes it, or for `lease_ms`.
+
+        The lowest ticket goes first. None: it has failed, and a plain get tells why.
+        """
+        ...
+
+    def release(self, keys: Sequence[KeyName], ticket: int) -> None:
+        """End these reservations early."""
+        ...

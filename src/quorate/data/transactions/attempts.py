@@ -1,0 +1,108 @@
+"""The attempts at one transaction: how it reads, how it commits, and when it gives up.
+
+The first attempt is optimistic. After a lost race, the transaction takes a ticket, and reserves its keys as it reads
+them (`node.transactions.gate`). The oldest ticket goes first, so every transaction gets through.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.core import limits, steps
+from quorate.core.record import Context
+from quorate.core.record_types import Step
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.transactions import WRITE, CommitRequest, CommitResult
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Session
+
+_CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
+_ATTEMPTS_MIN: Final = 3
+"""Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
+_TICKET_RANDOM_BITS: Final = 20
+
+
+class Attempts:
+    """`session` must be allowed to read and write all keys. Call `end` afterwards, also after a failure."""
+
+    def __init__(self, session: Session, began_ms: float) -> None:
+        self._session = session
+        self._database = session.database
+        self._began_ms = began_ms
+        self._count = 0
+        self._ticket = 0
+        self._reserved: dict[Key, None] = {}
+        self.transactions = session.database.store.transactions()
+        self.lost_races = 0
+
+    def begin(self) -> None:
+        """Begin another attempt. Raises `Failed` if there have been enough."""
+        self._count += 1
+        is_late = self._waited_ms() > limits.ISOLATED_MS_MAX and self._count > _ATTEMPTS_MIN
+        if is_late or self.lost_races >= limits.ISOLATED_ATTEMPTS_MAX:
+            raise Failed(_CONTENDED)
+
+    def take_ticket(self) -> None:
+        if self.transactions is not None and not self._ticket:
+            began_ms = self._database.clock.wall_ms() - self._waited_ms()
+            self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
+
+    async def lose_race(self) -> None:
+        self.lost_races += 1
+        self._database.store.count("transaction_retries")
+        self.take_ticket()
+        # The first retries go immediately. Later ones are probably waiting for a node to be replaced.
+        await self._session.pause(self._database.random() * max(0, self.lost_races - 2))
+
+    async def read(self, key: Key, among: int) -> GetResult:
+        """`among`: how many keys this attempt reads."""
+        transactions, found = self.transactions, None
+        if transactions is not None and self._ticket:
+            self._reserved[key] = None
+            lease_ms = limits.TURN_LEASE_MS + among + self._waited_ms() // 2
+            found = await steps.Wait[GetResult | None](
+                lambda resume: transactions.reserve(key, self._ticket, lease_ms, resume)
+            )
+        return found or await self._session.get(key)
+
+    async def are_unchanged(self, seen: Mapping[Key, Context]) -> bool:
+        """If so, the keys had these versions together, at the moment between the two rounds of reads."""
+
+        async def is_unchanged(key: Key) -> bool:
+            return (await self._session.get(key)).context.clock == seen[key].clock
+
+        return len(seen) < 2 or all(await for_each(self._session, list(seen), is_unchanged))
+
+    async def write_one(self, request: PutRequest) -> PutResult:
+        """Commit a transaction that has used one key."""
+        key = (request.bucket, request.key)
+        if key in self._reserved:
+            request = replace(request, step=Step(WRITE, ticket=self._ticket))
+        result = await self._session.put(request)
+        self._reserved.pop(key, None)
+        return result
+
+    async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
+        """Commit a transaction that has used several keys. Needs `transactions`."""
+        transactions, request = self.transactions, CommitRequest(writes, reads, self._ticket, self._waited_ms())
+        assert transactions is not None, "the caller has checked the feature level"
+        result = await steps.Wait[CommitResult | Failure](lambda resume: transactions.commit(request, resume))
+        if isinstance(result, Failure):
+            raise Failed(result)
+        if result.done:
+            self._session.has_written = True
+            for key in [*reads, *[(write.bucket, write.key) for write in writes]]:
+                self._reserved.pop(key, None)
+        return result
+
+    def end(self) -> None:
+        if self.transactions is not None and self._reserved:
+            self.transactions.release(list(self._reserved), self._ticket)
+            self._reserved = {}
+
+    def _waited_ms(self) -> int:
+        return int(self._database.clock.monotonic_ms() - self._began_ms)

@@ -1,0 +1,72 @@
+"""Stops transactions while the nodes copy their stores for a backup, so that the copies show none of them in part.
+
+The nodes make their copies at different moments. If no intent or mark changes between the first and the last, a restore
+can resolve every intent by its primary. `quorate backup` takes all nodes through these stages:
+
+1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
+2. `freeze`: the node accepts no change of an intent or mark, even from a member that the command could not reach.
+3. `end`, when all have made their copies.
+
+A pause ends by itself unless it is renewed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar
+
+from quorate.core.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
+from quorate.node.peers.steps import pause, run
+from quorate.node.ports import Ports
+from quorate.node.storage.register_store import RegisterStore
+
+T = TypeVar("T")
+_LOOK_MS: Final = 5
+
+
+class BackupPause:
+    """One for each node."""
+
+    def __init__(self, ports: Ports, registers: RegisterStore) -> None:
+        self._ports = ports
+        self._registers = registers
+        self._lease: object | None = None
+        self._running = 0
+        self.lapsed = False
+        """The latest pause has ended by itself."""
+
+    async def outside(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run work that changes intents or marks, when there is no pause."""
+        while self._lease is not None:
+            await pause(self._ports, _LOOK_MS)
+        self._running += 1
+        result = await work
+        self._running -= 1
+        return result
+
+    def drain(self, done: Callable[[None], None]) -> None:
+        self.lapsed = False
+        self.renew()
+        run(self._drained(), done)
+
+    def freeze(self) -> None:
+        self._registers.frozen = True
+        self.renew()
+
+    def renew(self) -> None:
+        lease = self._lease = object()
+
+        def on_lease_ended() -> None:
+            if self._lease is lease:
+                self.end()
+                self.lapsed = True
+
+        self._ports.scheduler.call_later(BACKUP_PAUSE_LEASE_MS, on_lease_ended)
+
+    def end(self) -> None:
+        self._lease, self._registers.frozen = None, False
+
+    async def _drained(self) -> None:
+        ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX
+        while self._running and self._ports.clock.monotonic_ms() < ends_ms:
+            await pause(self._ports, _LOOK_MS)

@@ -1,0 +1,190 @@
+"""The coordinator of a transaction: it stores the intents, commits at the primary, and cleans up.
+
+It never waits for another transaction. If a key is taken, it discards its own intents, and the data layer tries again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.core import limits
+from quorate.core.changes import IF_UNCHANGED, Outcomes
+from quorate.core.record_types import Intent, KeyName, Step
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.transactions import (
+    ABORTED,
+    APPLY,
+    COMMIT,
+    COMMITTED,
+    CONCLUDE,
+    DISCARD,
+    FORGET,
+    GUARD,
+    PREPARE,
+    RELEASE,
+    RESERVE,
+    CommitRequest,
+    CommitResult,
+)
+from quorate.node.peers.steps import pause, run, together
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
+
+_AGAIN: Final = CommitResult(False)
+_RETRY_MS: Final = 50
+_FORGET_AFTER_MS: Final = 50
+"""Until then, the next commit at the same primary removes the mark without a write of its own."""
+_TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
+
+
+class Committer:
+    """Implements `core.transactions.Transactions`."""
+
+    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
+        self._coordinator = coordinator
+        self._backup_pause = backup_pause
+        self._finished: dict[KeyName, list[int]] = {}
+        """Primary → the transactions whose marks are no longer needed."""
+
+    def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+        if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
+            reply(Failure("caller", _TOO_MANY_NAMES))
+            return
+        commit = _Commit(self._coordinator, request, self._distance_ms())
+        run(self._backup_pause.outside(self._run(commit, reply)), _ignore)
+
+    def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
+        step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), limits.INTENT_WAIT_MS_MAX))
+        request = PutRequest(*key, timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
+        self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
+
+    def release(self, keys: Sequence[KeyName], ticket: int) -> None:
+        run(send_to_all(self._coordinator, keys, Step(RELEASE, ticket=ticket)), _ignore)
+
+    def _distance_ms(self) -> int:
+        """What the round trips of a commit may take if members are far away."""
+        return int(4 * self._coordinator.peers.patience_ms(self._coordinator.view.other_numbers))
+
+    async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
+        coordinator, intent = self._coordinator, commit.intent
+        result = await commit.prepare()
+        if result is None:
+            finished = self._finished.get(intent.primary, [])[: limits.COMMIT_MARKS_MAX]
+            result = await commit.decide(tuple(finished))
+            if isinstance(result, CommitResult) and result.done and intent.primary in self._finished:
+                self._finished[intent.primary] = [one for one in self._finished[intent.primary] if one not in finished]
+        if isinstance(result, Failure) and result.kind == "unknown":
+            reply(result)  # `recovery` finishes it.
+            return
+        done = isinstance(result, CommitResult) and result.done
+        # A client must not start large transactions faster than they are cleaned up.
+        replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX
+        if replies_first:
+            coordinator.ports.scheduler.call_soon(lambda: reply(result))
+        resolved = await send_to_all(coordinator, commit.prepared, Step(APPLY if done else DISCARD, intent.transaction))
+        if done and resolved:
+            self._forget_later(intent)
+        if not replies_first:
+            reply(result)
+
+    def _forget_later(self, intent: Intent) -> None:
+        primary = intent.primary
+
+        async def forget() -> None:
+            finished = tuple(self._finished.pop(primary))
+            if finished:
+                await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=finished)))
+
+        if primary not in self._finished:
+            later = self._coordinator.ports.scheduler.call_later
+            later(_FORGET_AFTER_MS, lambda: run(self._backup_pause.outside(forget()), _ignore))
+        waiting = self._finished.setdefault(primary, [])
+        if len(waiting) < limits.COMMIT_MARKS_MAX:
+            waiting.append(intent.transaction)
+
+
+class _Commit:
+    """One attempt, with an id of its own."""
+
+    def __init__(self, coordinator: Coordinator, request: CommitRequest, distance_ms: int) -> None:
+        self._coordinator = coordinator
+        self._request = request
+        self._outcomes: list[Outcomes] = []
+        self._ring_version = coordinator.view.version
+        self._since_began = _stopwatch(coordinator)
+        # Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on.
+        self._primary = primary = min([write for write in request.writes if write.condition], key=_name)
+        assert primary.context is not None, "the primary was read"
+        keys = len(request.writes) + len(request.reads)
+        patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
+        ports = coordinator.ports
+        self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
+        self.prepared: list[KeyName] = []
+        """The keys that may have an intent."""
+
+    async def prepare(self) -> CommitResult | Failure | None:
+        """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""
+        request = self._request
+        step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
+        guard = replace(step, action=GUARD)
+        puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
+        puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()]
+        puts.sort(key=_name)
+        for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
+            chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
+            answers = await together(send(self._coordinator, put) for put in chunk)
+            for put, answer in zip(chunk, answers, strict=True):
+                if isinstance(answer, Failure) or answer.done:
+                    self.prepared.append(_name(put))
+                if isinstance(answer, PutResult):
+                    self._outcomes.append(answer.outcomes)
+            for answer in answers:
+                if isinstance(answer, Failure) and answer.kind != "unknown":
+                    return answer
+            if not all(isinstance(answer, PutResult) and answer.done for answer in answers):
+                return _AGAIN
+        return None
+
+    async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
+        """Write the primary. If that gets no answer, find out whether it was written."""
+        if self._since_began() > limits.COMMIT_MS_MAX:
+            return _AGAIN  # An abort may have left a tombstone, and that could be collected by now.
+        keys = tuple([_name(write) for write in self._request.writes if write is not self._primary])
+        step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=keys, finished=finished)
+        since_sent = _stopwatch(self._coordinator)
+        answer: Answer = await send(self._coordinator, replace(self._primary, step=step))
+        if isinstance(answer, PutResult):
+            return CommitResult(True, self._outcomes) if answer.done else _AGAIN
+        if answer.kind != "unknown":
+            return answer
+        while since_sent() < limits.ISOLATED_MS_MAX:
+            verdict = await ask_primary(self._coordinator, self.intent, CONCLUDE)
+            if verdict == COMMITTED:
+                return CommitResult(True, self._outcomes)
+            if verdict == ABORTED:
+                return _AGAIN if self._mark_would_remain(since_sent()) else answer
+            await pause(self._coordinator.ports, _RETRY_MS)
+        return answer
+
+    def _mark_would_remain(self, sent_ms_ago: float) -> bool:
+        """Other nodes remove a mark when it is old, or when `conflicts` changes. To change back takes another ring."""
+        return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._coordinator.view.version < self._ring_version + 2
+
+
+def _stopwatch(coordinator: Coordinator) -> Callable[[], float]:
+    """Gives the time from now on by the faster clock: the monotonic one may stop while the machine is suspended."""
+    clock = coordinator.ports.clock
+    monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
+    return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
+
+
+def _name(request: PutRequest) -> KeyName:
+    return request.bucket, request.key
+
+
+def _ignore(result: object) -> None:
+    pass

@@ -1,0 +1,124 @@
+"""Holds back the requests of a register at its proposer: those that wait for an intent, or for their turn.
+
+Without turns, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and
+reserves its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older,
+and takes a turn away from a higher one, so transactions never wait in a cycle.
+
+Turns live only in memory. Losing them costs an attempt, never correctness.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from quorate.core.intents import DONE, REFUSED
+from quorate.core.limits import CHANGES_WAITING_MAX
+from quorate.core.record_types import Step
+from quorate.core.store import Failure, GetRequest, PutRequest
+from quorate.core.transactions import APPLY, CHECK, COMMIT, DISCARD, GUARD, PREPARE, RELEASE, RESERVE, WRITE
+from quorate.node.serving.key_queues import WaitingRequest
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+_BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
+_BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
+
+
+class _Turn(NamedTuple):
+    ticket: int
+    waiting: list[WaitingRequest]
+
+
+class Gate:
+    """One for each node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._turns: dict[bytes, _Turn] = {}
+        self.blocked: dict[bytes, list[WaitingRequest]] = {}
+        """Storage key → the requests whose `outcome` is `Blocked`. They run again when the intent is resolved."""
+        self.on_blocked: Callable[[bytes], None] = lambda key: None
+
+    def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
+        """The requests that the proposer is to run now, in their order. The others are answered or held."""
+        if len(requests) == 1 and key not in self._turns and _step_of(requests[0]) is None:
+            return requests
+        first: list[WaitingRequest] = []
+        others: list[WaitingRequest] = []
+        left = deque(requests)
+        while left:
+            one = left.popleft()
+            step = _step_of(one)
+            if not one.answered and (step is None or self._is_possible(one, step)):
+                if step is not None and step.action in (APPLY, DISCARD):
+                    first.append(one)
+                elif self._has_turn(key, one, step, left):
+                    others.append(one)
+        if first:  # Those that were blocked have had their turn. If they waited for another, they could starve.
+            first += [one for one in self.blocked.pop(key, ()) if not one.answered]
+        for one in first + others:
+            one.begun = True
+        return first + others
+
+    def block(self, key: bytes, one: WaitingRequest) -> None:
+        """The request has met an intent."""
+        self._hold(one, self.blocked.setdefault(key, []))
+        self.on_blocked(key)
+
+    def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
+        if self._coordinator.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
+            one.answer(_BACKING_UP)
+        return not one.answered
+
+    def _has_turn(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
+        """If the request ends a turn, those that have waited join `left`."""
+        turn = self._turns.get(key)
+        is_own = turn is not None and step is not None and turn.ticket == step.ticket
+        if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
+            if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
+                self._begin_turn(key, _Turn(step.ticket, [] if turn is None else turn.waiting), step.lease_ms)
+            elif turn is not None and not isinstance(one.request, GetRequest):
+                self._hold(one, turn.waiting)
+                return False
+            return True
+        if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
+            return True
+        if is_own:
+            left.extendleft(reversed(self._end_turn(key)))
+        if step.action == RELEASE or not (is_own or turn is None):
+            one.answer(DONE if step.action == RELEASE else REFUSED)
+            return False
+        return True
+
+    def _begin_turn(self, key: bytes, turn: _Turn, lease_ms: int) -> None:
+        def on_lease_ended() -> None:
+            if self._turns.get(key) is turn:
+                self._coordinator.queues.resume(key, self._end_turn(key))
+
+        self._turns[key] = turn
+        self._coordinator.ports.scheduler.call_later(lease_ms, on_lease_ended)
+
+    def _end_turn(self, key: bytes) -> list[WaitingRequest]:
+        """Those that have waited: plain writes first, then the lowest ticket."""
+        return sorted(self._turns.pop(key).waiting, key=_ticket_of)
+
+    def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            waiting[:] = [other for other in waiting if not other.answered]
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            one.answer(_BUSY)
+        elif not one.answered:
+            one.hold()
+            waiting.append(one)
+
+
+def _step_of(one: WaitingRequest) -> Step | None:
+    return one.request.step if isinstance(one.request, PutRequest) else None
+
+
+def _ticket_of(one: WaitingRequest) -> int:
+    step = _step_of(one)
+    return 0 if step is None else step.ticket

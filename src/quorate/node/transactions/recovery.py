@@ -1,0 +1,161 @@
+"""Finishes the transactions of coordinators that have died or are slow.
+
+- If requests wait for an intent, their proposer asks the primary. Reads never abort a transaction: while it is open,
+  they get the value from before. A write aborts it once its patience is over, or its coordinator is disconnected.
+- In the background, every replica does the same for intents that stay, and removes marks that stay.
+
+Both are safe at any time, because the primary decides. Times only keep them from disturbing a healthy coordinator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, Final
+
+from quorate.core import limits
+from quorate.core.intents import Blocked
+from quorate.core.keyspace import split_storage_key
+from quorate.core.record_types import CommitMark, Intent, KeyName, Pending, Step
+from quorate.core.store import PutRequest
+from quorate.core.transactions import ABORT, ABORTED, APPLY, CHECK, COMMITTED, DISCARD, FORGET, OPEN
+from quorate.node.peers.steps import Wait, pause, run, together
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.steps import ask_primary, send_to_all
+
+LOOK_INTERVAL_MS: Final = 1_000
+_ASK_AFTER_MS: Final = 4
+"""A healthy coordinator usually resolves its intent before that."""
+_ASK_INTERVAL_MS_MAX: Final = 50
+_NO_VERSION: Final = {1: 1}
+"""No key has it: member 0 does not exist."""
+
+
+class Recovery:
+    """One for each node."""
+
+    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._backup_pause = backup_pause
+        self._open = coordinator.storage.registers.open
+        self._unblocking: set[bytes] = set()
+        self._seen_ms: dict[tuple[bytes, int], float] = {}
+        """(storage key, transaction) → when the background work first saw its intent or mark."""
+        coordinator.gate.on_blocked = self._on_blocked
+
+    def start(self) -> None:
+        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
+
+    async def finish(self, key: bytes, pending: Pending) -> bool:
+        """Resolve the intent and remove the marks that a copy of `key` has. False: try again later."""
+        return await self._backup_pause.outside(self._finish(key, pending))
+
+    # For requests that wait.
+
+    def _on_blocked(self, key: bytes) -> None:
+        if key not in self._unblocking:
+            self._unblocking.add(key)
+            run(self._unblock(key), lambda _: self._unblocking.discard(key))
+
+    async def _unblock(self, key: bytes) -> None:
+        blocked, delay_ms = self._coordinator.gate.blocked, _ASK_AFTER_MS
+        transaction, since_ms = -1, 0.0
+        while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
+            intent: Intent = waiting[0].outcome.intent
+            if intent.transaction != transaction:
+                transaction, delay_ms = intent.transaction, _ASK_AFTER_MS
+                since_ms = self._seen_ms.get((key, transaction), self._ports.clock.monotonic_ms())
+            else:
+                met = [one for one in waiting if one.outcome.intent.transaction == transaction]
+                outcomes: list[Blocked] = [one.outcome for one in met]
+                writes = any(outcome.before is None for outcome in outcomes)
+                aborts = writes and self._is_overdue(intent, since_ms, min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX))
+                verdict = await self._verdict(intent, ABORT if aborts else CHECK)
+                if verdict == OPEN:
+                    for one, outcome in zip(met, outcomes, strict=True):
+                        if outcome.before is not None:
+                            one.answer(outcome.before)
+                elif verdict is not None:
+                    await self._resolve_here(key, _resolution(intent, verdict))
+                delay_ms = min(2 * delay_ms, _ASK_INTERVAL_MS_MAX)
+            await pause(self._ports, delay_ms)
+        blocked.pop(key, None)
+
+    def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
+        """In this node's queue, where the requests wait, even if another replica is the key's proposer by now."""
+        request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
+        return Wait(lambda resume: self._coordinator.queues.do(key, request, 0, timeout_ms, resume))
+
+    def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: int) -> bool:
+        if not self._coordinator.peers.connected(intent.coordinator):
+            return True
+        return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
+
+    async def _verdict(self, intent: Intent, action: int) -> int | None:
+        if not self._coordinator.view.bucket(intent.primary[0]).serialised:
+            return ABORTED  # A bucket's committed transactions are finished before its `conflicts` changes.
+        return await ask_primary(self._coordinator, intent, action)
+
+    # In the background.
+
+    async def _look(self) -> None:
+        now_ms, seen_ms = self._ports.clock.monotonic_ms(), self._seen_ms
+        self._seen_ms = {}
+        due: list[tuple[bytes, Pending, Pending]] = []
+        for key, pending in self._open.items():
+            for one in [*pending.marks, *([pending.intent] if pending.intent else [])]:
+                self._seen_ms[key, one.transaction] = seen_ms.get((key, one.transaction), now_ms)
+            overdue = self._overdue(key, pending, now_ms)
+            if overdue.intent is not None or overdue.marks:
+                due.append((key, pending, overdue))
+        for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
+            chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
+            finished = await together(_started(self.finish(key, overdue)) for key, _, overdue in chunk)
+            for (key, pending, overdue), done in zip(chunk, finished, strict=True):
+                # This node's copy may be outdated, and then no write replaces it.
+                if done and overdue == pending and self._open.get(key) is pending:
+                    del self._open[key]
+
+    def _overdue(self, key: bytes, pending: Pending, now_ms: float) -> Pending:
+        intent = pending.intent
+        if intent is not None:
+            since_ms = self._seen_ms[key, intent.transaction]
+            if since_ms == now_ms or not self._is_overdue(intent, since_ms, intent.patience_ms + LOOK_INTERVAL_MS):
+                intent = None
+        old_ms = now_ms - limits.COMMIT_MARK_KEPT_MS
+        return Pending(intent, tuple([one for one in pending.marks if self._seen_ms[key, one.transaction] <= old_ms]))
+
+    async def _finish(self, key: bytes, pending: Pending) -> bool:
+        done = True
+        if pending.intent is not None:
+            verdict = await self._verdict(pending.intent, ABORT)
+            done = verdict is not None and await self._send(key, _resolution(pending.intent, verdict))
+            self._ports.count("intents_recovered", int(done))
+        for mark in pending.marks:
+            done = done and await self._remove_mark(key, mark)
+        return done
+
+    async def _remove_mark(self, key: bytes, mark: CommitMark) -> bool:
+        """The mark in this node's copy may be a proposal that has lost, so the primary is asked first."""
+        verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), _NO_VERSION), CHECK)
+        if verdict != COMMITTED:
+            return verdict is not None
+        if not await send_to_all(self._coordinator, mark.keys, Step(APPLY, mark.transaction)):
+            return False
+        return await self._send(key, Step(FORGET, finished=(mark.transaction,)))
+
+    async def _send(self, key: bytes, step: Step) -> bool:
+        return await send_to_all(self._coordinator, [_name(key)], step)
+
+
+def _resolution(intent: Intent, verdict: int) -> Step:
+    return Step(APPLY if verdict == COMMITTED else DISCARD, intent.transaction)
+
+
+def _name(key: bytes) -> KeyName:
+    return split_storage_key(key)[1:]
+
+
+def _started(work: Coroutine[Any, Any, bool]) -> Wait[bool]:
+    return Wait(lambda resume: run(work, resume))

@@ -1,0 +1,38 @@
+"""Sends the steps of transactions. Each is a put, so it takes the same way to the key's proposer as any write."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.core.limits import FAN_OUT_REQUESTS_MAX
+from quorate.core.record_types import Context, Intent, KeyName, Step
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.transactions import ABORTED, COMMITTED, OPEN
+from quorate.node.peers.steps import Wait, together
+from quorate.node.serving.coordinator import Coordinator
+
+Answer = PutResult | Failure
+_VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
+
+
+def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
+    return Wait(lambda resume: coordinator.put(request, resume))
+
+
+async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step) -> bool:
+    """True if every key has taken the step. A key whose bucket has become always writable has no intent left."""
+    keys = [key for key in keys if coordinator.view.bucket(key[0]).serialised]
+    all_done = True
+    for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
+        chunk = keys[at : at + FAN_OUT_REQUESTS_MAX]
+        answers = await together(send(coordinator, PutRequest(*key, step=step)) for key in chunk)
+        all_done = all_done and not any(isinstance(answer, Failure) for answer in answers)
+    return all_done
+
+
+async def ask_primary(coordinator: Coordinator, intent: Intent, action: int) -> int | None:
+    """The verdict on the transaction of `intent`. None: the primary did not answer."""
+    request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
+    answer = await send(coordinator, request)
+    return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]
