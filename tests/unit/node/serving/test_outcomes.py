@@ -13,7 +13,7 @@ from quorate.core.changes import IF_ABSENT, IF_PRESENT
 from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.core.record import Context
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutResult
-from quorate.node.storage import recent_operations
+from quorate.node.storage.recent_operations import GENERATION_ENTRIES_MAX
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
@@ -198,12 +198,12 @@ def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(confl
 @pytest.mark.parametrize(
     ("age_ms", "outcome"), [(FIRST_ATTEMPT, "done"), (20, "done"), (30_000, "unknown"), (GRACE_DEFAULT_MS, "unknown")]
 )
-def test_the_age_of_a_repeat_decides_when_memory_is_short(
-    monkeypatch: pytest.MonkeyPatch, conflicts: str, age_ms: int, outcome: str
-) -> None:
-    monkeypatch.setattr(recent_operations, "GENERATION_ENTRIES_MAX", 40)
+def test_the_age_of_a_repeat_decides_when_memory_is_short(conflicts: str, age_ms: int, outcome: str) -> None:
     cluster = Cluster(3, conflicts)
-    cluster.overwrite(200)
+    cluster.overwrite(100)
+    recent = cluster.nodes[cluster.replicas[0]].storage.records.recent
+    for operation in range(2 * GENERATION_ENTRIES_MAX):
+        recent.note(b"another key", operation, b"", False)
     cluster.world.run(100)
     result = cluster.put(cluster.replicas[0], KEY, b"new", operation=7, repeated=True, age_ms=age_ms)
     assert kind_of(result) == outcome
