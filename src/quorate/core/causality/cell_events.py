@@ -74,6 +74,8 @@ class CellEvent:
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_lifetime = False
+        self.restarts_ttl = True
+        """False if the event only takes back a write that had to be refused."""
         self.reset_names: set[bytes] = set()
         """Cells that were assigned or removed."""
         self.cleared = False
@@ -103,7 +105,7 @@ class CellEvent:
         """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
-        if not self.own:
+        if not self.own and self.restarts_ttl:
             self.expiry_ms = self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
         keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)

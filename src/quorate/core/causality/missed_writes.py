@@ -92,6 +92,7 @@ class FirstEvent:
                 for change in changes:
                     second.take_back(change, self.dot[1], isinstance(reply, WrongType))
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
+        second.event.restarts_ttl = any(isinstance(reply, tuple) for reply in replies)
         second.changed = True
         return replies
 

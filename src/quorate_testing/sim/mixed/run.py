@@ -48,6 +48,7 @@ SIZES: Final = ((3,), (3,), (4,), (5,))
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
+JUDGED: Final = "keys judged by the model"
 
 
 class MixedSimulation:
@@ -148,9 +149,8 @@ class MixedSimulation:
 
     def _judge(self, subject: Subject) -> None:
         verdict = explain(subject.history)
-        name = "keys judged by the model" if verdict.complete else "keys too hard for the model"
-        self._reached[name] = self._reached.get(name, 0) + 1
-        if verdict.complete and verdict.unexplained is not None:
+        self._reached[JUDGED] = self._reached.get(JUDGED, 0) + 1
+        if verdict.unexplained is not None:
             self._violations.append(Violation("model", _report(subject, verdict)))
 
     # Rounds.
@@ -477,4 +477,5 @@ def _report(subject: Subject, verdict: Verdict) -> str:
     lines = dict.fromkeys(f"      round {one.round // 5}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
     settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
     allowed = " or ".join(map(str, verdict.allowed[:3]))
-    return "\n".join([f"{settings}: {operation.told}, but the model allows {allowed}", *lines])
+    problem = f"the model allows {allowed}" if verdict.complete else "the search for an explanation gave up"
+    return "\n".join([f"{settings}: {operation.told}, but {problem}", *lines])

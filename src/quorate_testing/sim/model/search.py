@@ -22,7 +22,7 @@ from quorate_testing.sim.model.facts import Fact, Moment, State, is_text
 from quorate_testing.sim.model.key import Key, Step
 
 STEPS_MAX: Final = 60_000
-"""After so many simulated commands, the search gives up on a key."""
+"""After so many simulated commands, the search gives up on a key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
 """In one operation."""
 KEEP_LATEST: Final = "KEEP-LATEST"

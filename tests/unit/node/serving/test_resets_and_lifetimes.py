@@ -168,3 +168,14 @@ def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not(
     answer = cluster.call(cluster.first, line)
     assert str(answer).startswith(reply) if isinstance(reply, str) else answer == reply
     assert cluster.call(cluster.second, read) == expected
+
+
+def test_a_write_that_a_stale_coordinator_takes_back_does_not_restart_the_buckets_ttl() -> None:
+    cluster = Cluster("strict=true", "ttl=100")
+    cluster.muted.add(cluster.first)
+    cluster.part(cluster.first)
+    expires = cluster.call(cluster.second, "INCR b:k; wait 500; PEXPIRETIME b:k")
+    cluster.muted.clear()
+    cluster.heal(introduced=True)
+    assert str(cluster.call(cluster.first, "SADD b:k a")).startswith("WRONGTYPE")
+    assert cluster.call(cluster.second, "wait 1000; PEXPIRETIME b:k") == expires
