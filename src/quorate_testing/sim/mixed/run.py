@@ -7,6 +7,7 @@ concurrent writes small enough for the model to try every way in which they may 
 
 from __future__ import annotations
 
+import gc
 import itertools
 import math
 import traceback
@@ -120,6 +121,14 @@ class MixedSimulation:
         return self.cluster.rings.violations + self._violations
 
     def run(self) -> Outcome:
+        # Scripts have a limit in real processor time, which a garbage collection could use up.
+        gc.disable()
+        try:
+            return self._run()
+        finally:
+            gc.enable()
+
+    def _run(self) -> Outcome:
         try:
             self._boot()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):

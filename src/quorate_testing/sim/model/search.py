@@ -147,6 +147,10 @@ class _Search:
         self._began_before = [
             _mask(i for i in numbers if history[i].began_us <= one.ended_us or not one.known) for one in history
         ]
+        self._with_fallbacks = {
+            round: _mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
+            for round in {one.round for one in history}
+        }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
@@ -216,7 +220,7 @@ class _Search:
         remaining = (1 << len(self._history)) - 1 & ~done & ~self._see_all
         rest = []
         for number, state in recent:
-            if remaining & ~self._after[number]:
+            if remaining & (~self._after[number] | self._with_fallbacks[self._history[number].round]):
                 rest.append((number, state))
             else:
                 common = common.merge(state)
@@ -246,12 +250,13 @@ class _Search:
         """What an operation may have seen, the most first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
-        seen = reduce(State.merge, [state for other, state in recent if required >> other & 1], common)
+        least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
+        seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
         # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
-        blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS and operation.follows is None
+        blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS
         tried = set()
-        for start in (seen, State()) if blind else (seen,):
+        for start in (seen, least) if blind else (seen,):
             for count in range(len(optional), -1, -1):
                 for states in combinations(optional, count):
                     view = reduce(State.merge, states, start)
