@@ -53,10 +53,17 @@ class Contents:
     def configure(nodes: Deployment, release: Release) -> None:
         nodes.run(release, "bucket", "set", "sessions", *(f"{k}={str(v).lower()}" for k, v in SESSIONS.items()))
 
-    def check_plain_values(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
+    def check_plain_values(
+        self, nodes: Deployment, client: Release = CURRENT, node: int = 1, own_lifetimes: bool = True
+    ) -> None:
+        """`own_lifetimes` is false after importing an export of the first release, which has none."""
         assert run_application(nodes, client, "read", node=node) == self._values
         with nodes.redis(node) as db:
-            assert_lives_a_day(db, "carts:mortal", "sessions:alice")
+            assert_lives_a_day(db, "sessions:alice")
+            if own_lifetimes:
+                assert_lives_a_day(db, "carts:mortal")
+            else:
+                assert db.ttl("carts:mortal") == -1
             assert db.ttl("carts:text") == -1 and db.get("carts:deleted") is None
 
     def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:

@@ -57,7 +57,7 @@ def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
     contents.configure(nodes, CURRENT)
     for bucket in BUCKETS:
         nodes.run(CURRENT, "import", bucket, f"{bucket}.jsonl")
-    contents.check_plain_values(nodes)
+    contents.check_plain_values(nodes, own_lifetimes=contents.has_types)
 
     if contents.has_types:
         begin_again()

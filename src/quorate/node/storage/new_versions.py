@@ -66,6 +66,20 @@ _COUNTER_MAX: Final = 1 << 62
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 
 
+def _result_beside_others(
+    old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int
+) -> PutResult:
+    """The result of a put by `actor` that leaves other siblings or cells. Raises `CallerError` for too many."""
+    count = len(new.siblings)
+    if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
+        raise CallerError(
+            f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
+            "replace them"
+        )
+    own = next(sibling for sibling in new.siblings if sibling.actor == actor)
+    return PutResult(replace(context_after(new, replaced, own, name), marks=counter_marks(new.cells)), count)
+
+
 class NewVersions:
     """The events of this store."""
 
@@ -193,17 +207,9 @@ class NewVersions:
             new = Record(
                 new.clock, new.siblings, with_marks(before, new.cells, context.marks, (actor, new.clock[actor]), time)
             )
-        siblings = new.siblings
-        count = len(siblings)
-        if count == 1 and not new.cells:
+        if len(new.siblings) == 1 and not new.cells:
             return PutResult(context_of(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
-        if count > SIBLINGS_MAX and (record is None or count > len(record.siblings)):
-            raise CallerError(
-                f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
-                "replace them"
-            )
-        own = next(sibling for sibling in siblings if sibling.actor == actor)
-        result = PutResult(replace(context_after(new, replaced, own, name), marks=counter_marks(new.cells)), count)
+        result = _result_beside_others(record, new, actor, replaced, name)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _second_round(

@@ -69,7 +69,7 @@ def test_a_node_that_has_missed_increments_collects_them_as_well() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_node_that_reaches_no_replica_does_them_as_well() -> None:
+def test_a_node_that_reaches_no_replica_adds_but_does_not_remove() -> None:
     cluster = SmallCluster(size=5)
     homes, fallbacks = cluster.preference_list(b"k")
     for home in homes:
@@ -77,9 +77,10 @@ def test_a_node_that_reaches_no_replica_does_them_as_well() -> None:
             cluster.cut(fallback, home)
     client = ClusterClient(cluster, server_of(cluster, fallbacks[0]))
     assert client.call("SET", "b:k", "7") == b"OK"
-    assert client.call("GETDEL", "b:k") == b"7"
-    assert client.call("INCR", "b:k") == 1
-    assert client.call("DEL", "b:k") == 1
+    assert client.call("INCR", "b:k") == 8
+    assert str(client.call("GETDEL", "b:k")).startswith("UNAVAILABLE")
+    assert str(client.call("DEL", "b:k")).startswith("UNAVAILABLE")
+    assert client.call("INCR", "b:k") == 9
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
