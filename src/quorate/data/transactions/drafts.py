@@ -15,6 +15,10 @@ from quorate.core.record import Cells, Record
 from quorate.core.store import GetResult, PutRequest, got
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
+from quorate.data.transactions.cell_list import CellList
+
+Trail = tuple[list[Change], "Trail"] | None
+"""The latest changes, and those before them. It grows without being copied."""
 
 
 class Draft(NamedTuple):
@@ -25,12 +29,17 @@ class Draft(NamedTuple):
     written: bool = False
     replaced: bool = False
     """Nothing is left of what was read: neither the value nor its lifetime."""
-    cells: frozenset[bytes] = frozenset()
-    """The names of the cells that were assigned or removed."""
-    additions: tuple[Change, ...] = ()
-    """What was added to a string."""
+    changes: Trail = None
+    """The changes of cells since then."""
     expiry_ms: int = BUCKET
     """The expiry that a command has set."""
+    cell_list: CellList | None = None
+    """If it is set, it has the cells, and `record` is only an excerpt."""
+    edits: int = 0
+    """Of the `cell_list`, up to this draft."""
+
+    def whole(self) -> Record | None:
+        return self.record if self.cell_list is None or self.record is None else self.cell_list.whole(self.record)
 
 
 def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
@@ -40,23 +49,21 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     if not request.changes:
         expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
         return Draft(record, written=True, replaced=True, expiry_ms=expiry_ms)
-    names = []
+    edits = []
     for change in request.changes:
         if change.action in (CLEAR, EXCHANGE):
             draft = Draft(record, replaced=True)
         elif change.name == EXPIRY:
             assert isinstance(change.value, int), "an expiry is a time"
             draft = draft._replace(expiry_ms=change.value)
-        elif change.name == COUNTER:
-            draft = draft._replace(additions=(*draft.additions, change))
         else:
-            names.append(change.name)
-    return draft._replace(record=record, written=True, cells=draft.cells.union(names))
+            edits.append(change)
+    return draft._replace(record=record, written=True, changes=(edits, draft.changes))
 
 
 def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest | None:
     """The put that changes `found` into the draft. None: there is nothing to write."""
-    after = got(draft.record, 0, now_ms)
+    after = got(draft.whole(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms = draft.expiry_ms
@@ -75,12 +82,19 @@ def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest 
 
 def _edits(draft: Draft, after: GetResult) -> list[Change] | None:
     """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
-    if len(draft.cells) + len(draft.additions) >= CHANGES_MAX:
+    changes: list[Change] = []
+    trail = draft.changes
+    while trail is not None:
+        changes += reversed(trail[0])
+        trail = trail[1]
+    additions = [change for change in reversed(changes) if change.name == COUNTER]
+    names = {change.name for change in changes} - {COUNTER}
+    if len(names) + len(additions) >= CHANGES_MAX:
         return None
     if after.collection is not None:
-        return [_cell_change(after.collection.cells, name) for name in sorted(draft.cells)]
+        return [_cell_change(after.collection.cells, name) for name in sorted(names)]
     # On a node of an older release, an expiry beside additions would miss the number that they are added to.
-    return None if draft.additions and draft.expiry_ms != BUCKET else list(draft.additions)
+    return None if additions and draft.expiry_ms != BUCKET else additions
 
 
 def _cell_change(cells: Cells, name: bytes) -> Change:

@@ -230,9 +230,7 @@ class _Batch:
     def _choose_pause(self, result: PutResult, contended: bool, written_ms: float) -> None:
         """Another node needs about twice the time of this write for its own read and write."""
         now_ms, backoff = self._database.clock.monotonic_ms(), self._database.backoff
-        if backoff.on_written(
-            b":".join(self._keys[0]), result.context.clock, contended, now_ms
-        ):
+        if backoff.on_written(b":".join(self._keys[0]), result.context.clock, contended, now_ms):
             self._pause_ms = min(2 * (now_ms - written_ms), limits.COURTESY_PAUSE_MS_MAX)
 
     def _finish(self, outcomes: list[Any] | Failure) -> None:

@@ -6,7 +6,7 @@ transaction as outside. Its clock stands still. `versions` and `writes` are all 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.record import Actor, Context, Record
+from quorate.core.record import Actor, Cell, Context, Record
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import (
     Failure,
@@ -36,6 +36,7 @@ from quorate.core.store import (
     record_of,
 )
 from quorate.data.keys import Key
+from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names
 from quorate.data.transactions.drafts import Draft, put_of, recorded
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -85,6 +86,11 @@ class Workspace:
         """Of all keys that the outcome depends on: those that were used, and those in `watched`."""
         return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
+    def edited_cells(self, key: Key) -> Sequence[Cell]:
+        """The cells of a large collection that is being edited, without a copy; else none. The next put changes them."""
+        draft = self._drafts.get(key)
+        return () if draft is None or draft.cell_list is None else draft.cell_list.cells
+
     def has_written_other_than(self, key: Key) -> bool:
         return any(draft.written for other, draft in self._drafts.items() if other != key)
 
@@ -109,6 +115,9 @@ class Workspace:
             yield
         except Exception:
             self._drafts.update(before)
+            for draft in before.values():
+                if draft.cell_list is not None:
+                    draft.cell_list.rewind(draft.edits)
             raise
         finally:
             self._savepoints.pop()
@@ -163,14 +172,39 @@ class Workspace:
             record = record_of(self.reads[key])
             # The key may have expired since it was read.
             draft = self._drafts[key] = Draft(record, replaced=not got(record, 0, self._now_ms).found)
-        ttl_ms = 1000 * self.bucket_properties(request.bucket).ttl
-        value = RegisterValue(self._next_event, self, request.key, draft.record, ttl_ms, FEATURE_LEVEL_MAX)
+        return self._get(draft, request) if isinstance(request, GetRequest) else self._put(draft, request)
+
+    def _get(self, draft: Draft, request: GetRequest) -> Any:
+        found = self._value_of(request, draft.record).apply(request)
+        if draft.cell_list is not None and isinstance(found, GetResult) and found.collection is not None:
+            return replace(found, collection=replace(found.collection, cells=draft.cell_list.as_tuple()))
+        return found
+
+    def _put(self, before: Draft, request: PutRequest) -> Any:
+        key, names, record, cells = (request.bucket, request.key), edited_names(request), before.record, before.cell_list
+        if names is not None and record is not None and cells is None and len(record.cells) >= CELLS_MIN:
+            cells = CellList(record)
+        if names is not None and record is not None and cells is not None and cells.can_edit(request, names):
+            record = cells.excerpt(record, names)
+        else:
+            record, cells = before.whole(), None
+        value = self._value_of(request, record)
         result = value.apply(request)
-        if isinstance(request, PutRequest) and value.dot is not None:
-            for before in self._savepoints:
-                before.setdefault(key, draft)
-            self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
+        if value.dot is None:
+            if cells is not None and before.cell_list is None:  # The same value, so the list is not made again.
+                self._drafts[key] = before._replace(record=record, cell_list=cells, edits=0)
+            return result
+        for savepoint in self._savepoints:
+            savepoint.setdefault(key, before)
+        if cells is not None and names is not None and value.record is not None:
+            cells.take_edits(value.record, names)
+        draft = before._replace(cell_list=cells, edits=0 if cells is None else cells.edits)
+        self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
         return result
+
+    def _value_of(self, request: GetRequest | PutRequest, record: Record | None) -> RegisterValue:
+        ttl_ms = 1000 * self.bucket_properties(request.bucket).ttl
+        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, FEATURE_LEVEL_MAX)
 
     def _next_event(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)

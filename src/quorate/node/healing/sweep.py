@@ -48,8 +48,7 @@ from quorate.core.messages import HoldsAsk, Message, Read, Status, Write
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
-from quorate.core.registers import decode_register
-from quorate.core.registers import pending_in
+from quorate.core.registers import decode_register, pending_in
 from quorate.core.tombstone_collection import collectable
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling

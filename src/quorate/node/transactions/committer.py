@@ -132,7 +132,9 @@ class _Commit:
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         guard = replace(step, action=GUARD)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
-        puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()]
+        puts += [
+            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()
+        ]
         puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]

@@ -70,7 +70,9 @@ class Recovery:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
                 writes = any(outcome.before is None for outcome in outcomes)
-                aborts = writes and self._is_overdue(intent, since_ms, min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX))
+                aborts = writes and self._is_overdue(
+                    intent, since_ms, min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
+                )
                 verdict = await self._verdict(intent, ABORT if aborts else CHECK)
                 if verdict == OPEN:
                     for one, outcome in zip(met, outcomes, strict=True):
@@ -104,8 +106,9 @@ class Recovery:
         self._seen_ms = {}
         due: list[tuple[bytes, Pending, Pending]] = []
         for key, pending in self._open.items():
-            for one in [*pending.marks, *([pending.intent] if pending.intent else [])]:
-                self._seen_ms[key, one.transaction] = seen_ms.get((key, one.transaction), now_ms)
+            transactions = [mark.transaction for mark in pending.marks]
+            for transaction in transactions + ([pending.intent.transaction] if pending.intent else []):
+                self._seen_ms[key, transaction] = seen_ms.get((key, transaction), now_ms)
             overdue = self._overdue(key, pending, now_ms)
             if overdue.intent is not None or overdue.marks:
                 due.append((key, pending, overdue))

@@ -1,0 +1,173 @@
+"""Transactions on a healthy cluster: clients of different nodes use the same keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.core import limits
+from tests.unit.transaction_cluster import TRANSFER, Client, TransactionCluster
+
+
+@pytest.fixture
+def cluster() -> TransactionCluster:
+    return TransactionCluster()
+
+
+def rounds(cluster: TransactionCluster, count: int, *jobs: list[Any]) -> list[list[Any]]:
+    """Each job is sent `count` times by a client of its own, each time as soon as it has its reply."""
+    clients = [cluster.client(1 + at % 3) for at in range(len(jobs))]
+    replies: list[list[Any]] = [[] for _ in jobs]
+    for client, job in zip(clients, jobs, strict=True):
+        client.send(*job)
+
+    def go_on() -> bool:
+        for client, job, found in zip(clients, jobs, replies, strict=True):
+            if len(found) < count and client.has_reply():
+                found.append(client.reply())
+                if len(found) < count:
+                    client.send(*job)
+        return all(len(found) == count for found in replies)
+
+    cluster.run_until(go_on, 60_000)
+    assert not [reply for found in replies for reply in found if isinstance(reply, ReplyError)]
+    return replies
+
+
+def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: TransactionCluster) -> None:
+    transfer = [["MULTI"], *TRANSFER, ["EXEC"]]
+    read, read_in_multi = [["MGET", "b:x", "c:y"]], [["MULTI"], ["GET", "c:y"], ["GET", "b:x"], ["EXEC"]]
+    replies = rounds(cluster, 20, *[transfer] * 6, read, read_in_multi)
+    assert {sum(int(value or 0) for value in pair) for found in replies for pair in found} == {0}
+    assert sorted(pair[1] for found in replies[:6] for pair in found) == list(range(3, 363, 3))
+    cluster.world.run(200)
+    assert not cluster.pending()
+    assert cluster.counter("transaction_commits") == 160 and cluster.counter("transaction_retries")
+
+
+def test_transactions_and_plain_writes_do_not_starve_each_other(cluster: TransactionCluster) -> None:
+    plain = [[["INCR", key]] for key in ("b:x", "c:y") for _ in range(3)]
+    rounds(cluster, 30, *plain, *[[["MULTI"], *TRANSFER, ["EXEC"]]] * 3, [["MGET", "b:x", "c:y"]])
+    assert cluster.client(1).call("MGET", "b:x", "c:y") == [b"%d" % (90 - 270), b"%d" % (90 + 270)]
+
+
+def test_moved_jobs_are_neither_lost_nor_repeated(cluster: TransactionCluster) -> None:
+    cluster.client(1).call("RPUSH", "b:todo", *range(45))
+    replies = rounds(cluster, 15, *[[["RPOPLPUSH", "b:todo", "c:doing"]]] * 3)
+    jobs = sorted(b"%d" % job for job in range(45))
+    assert sorted(job for found in replies for job in found) == jobs
+    assert sorted(cluster.client(2).call("LRANGE", "c:doing", 0, -1)) == jobs
+
+
+def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionCluster) -> None:
+    keys = ["b:1", "b:2", "c:3"]
+    writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
+    taken = [["MSETNX", *[word for key in keys for word in (key, "r")]]]
+    *_, deleted, counted, read = rounds(
+        cluster, 25, *writers, taken, [["DEL", *keys]], [["EXISTS", *keys]], [["MGET", *keys]]
+    )
+    assert set(deleted) | set(counted) == {0, 3}
+    assert all(len(set(values)) == 1 for values in read)
+
+
+def test_a_moved_value_is_always_in_exactly_one_place(cluster: TransactionCluster) -> None:
+    cluster.client(1).multi([["SADD", "b:s", "m"], ["SET", "b:k", "v"]])
+    there_and_back = [["SMOVE", "b:s", "c:s", "m"], ["SMOVE", "c:s", "b:s", "m"]]
+    renamed = [["RENAME", "b:k", "c:k"], ["RENAMENX", "c:k", "b:k"]]
+    *_, in_sets, in_keys = rounds(
+        cluster, 20, there_and_back, there_and_back, renamed, [["EXISTS", "b:s", "c:s"]], [["EXISTS", "b:k", "c:k"]]
+    )
+    assert set(in_sets) == set(in_keys) == {1}
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_exactly_one_of_two_clients_that_watch_each_others_key_commits(
+    cluster: TransactionCluster, exists: bool
+) -> None:
+    clients = [cluster.client(1), cluster.client(2)]
+    for turn in range(10):
+        keys = [f"b:{turn}", f"c:{turn}"]
+        if exists:
+            clients[0].call("MSET", keys[0], "free", keys[1], "free")
+        for client in clients:
+            client.call("WATCH", *keys)
+        for client, key in zip(clients, keys, strict=True):
+            client.send_multi([["SET", key, "taken"]])
+        assert [client.reply() for client in clients].count(None) == 1
+
+
+def test_a_key_that_was_only_read_keeps_its_version(cluster: TransactionCluster) -> None:
+    watcher, other = cluster.client(1), cluster.client(2)
+    other.call("SET", "b:read", "v")
+    watcher.call("WATCH", "b:read", "b:absent")
+    assert other.multi([["GET", "b:read"], ["GET", "b:absent"], ["SET", "b:z", 1]]) == [b"v", None, b"OK"]
+    assert watcher.multi([["SET", "c:k", 1]]) == [b"OK"]
+    assert other.call("KEYS", "b:a*") == []
+
+
+def test_the_expiry_of_a_watched_key_stops_the_transaction(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.call("SET", "b:lock", "mine", "PX", 100)
+    client.call("WATCH", "b:lock")
+    cluster.world.run(200)
+    assert client.multi(TRANSFER) is None
+    assert client.call("EXISTS", "b:x", "c:y") == 0
+
+
+def test_lifetimes_pass_through_intents(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.multi([["SET", "b:a", 1], ["SET", "b:s", 1, "EX", 100], ["HSET", "b:h", "f", 1], ["EXPIRE", "b:h", 50]])
+    client.multi([["SET", "b:a", 2], ["INCR", "b:s"], ["HSET", "b:h", "g", 2]])
+    assert client.multi([["TTL", key] for key in ("b:a", "b:s", "b:h")]) == [-1, 100, 50]
+
+
+def incremented_around(client: Client, *commands: list[Any]) -> Any:
+    return client.multi([["INCR", "b:k"], *commands, ["DECR", "b:k"]])
+
+
+def test_commands_that_cannot_take_part_leave_the_others_isolated(cluster: TransactionCluster) -> None:
+    assert cluster.client(1).call("KV.BUCKET", "cache", "conflicts=lww") is not None
+    extras = [["KEYS", "other:{t}*"], ["KV.GET", "b:k"], ["EXISTS", "b:k", "cache:x"], ["SET", "cache:x", 1]]
+    jobs = [[["MULTI"], ["INCR", "b:k"], ["DECR", "b:k"], extra, ["EXEC"]] for extra in extras]
+    jobs += [[["MULTI"], extra, ["INCR", "b:k"], ["DECR", "b:k"], ["EXEC"]] for extra in extras]
+    replies = rounds(cluster, 5, *jobs)
+    assert all(reply[:2] == [1, 0] for found in replies[:4] for reply in found)
+    assert all(reply[1:] == [1, 0] for found in replies[4:] for reply in found)
+
+
+def test_a_command_that_would_split_the_transaction_refuses_it(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    assert isinstance(incremented_around(client, ["KV.GET", "b:k"]), ReplyError)
+    assert isinstance(incremented_around(client, ["FLUSHALL"]), ReplyError)
+    client.call("WATCH", "b:k")
+    assert isinstance(client.multi([["KV.PUT", "b:k", "v"]]), ReplyError)
+    assert client.call("EXISTS", "b:k") == 0
+    assert incremented_around(client, ["KV.GET", "b:other"])[::2] == [1, 0]
+
+
+def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 5)
+    monkeypatch.setattr(limits, "TRANSACTION_REPLIES_BYTES_MAX", 1_000)
+    client, keys = cluster.client(1), [f"b:{at}" for at in range(6)]
+    client.call("SET", "c:large", bytes(400))
+    assert isinstance(client.multi([["SET", key, 1] for key in keys]), ReplyError)
+    assert isinstance(client.multi([["SET", keys[0], 1], *[["GET", "c:large"]] * 3]), ReplyError)
+    assert client.call("EXISTS", *keys) == 0
+
+
+def test_commands_with_too_many_keys_for_a_transaction_keep_working(cluster: TransactionCluster) -> None:
+    client, keys = cluster.client(1), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
+    client.call("MSET", keys[0], 1, keys[-1], 2)
+    assert client.call("MGET", *keys).count(None) == len(keys) - 2
+    assert client.call("DEL", *keys) == 2
+
+
+def test_at_feature_level_1_no_step_is_sent() -> None:
+    cluster = TransactionCluster(level=1)
+    client = cluster.client(1)
+    assert client.multi(TRANSFER) == [-3, 3]
+    assert client.call("RENAME", "b:x", "c:z") == b"OK"
+    assert client.call("DEL", "c:y", "c:z") == 2
+    assert not [message for *_, message in cluster.sent if getattr(getattr(message, "request", 0), "step", None)]

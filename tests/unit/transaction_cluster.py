@@ -1,0 +1,99 @@
+"""A small cluster of `conflicts=none` buckets, with Redis clients and a way to stop a transaction at any step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from quorate.core.buckets import BucketProperties
+from quorate.core.record_types import Pending
+from quorate.core.store import PutRequest
+from tests.unit.cluster_client import server_of
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import FakeTransport, command, parse_replies
+
+Commands = Sequence[Sequence[Any]]
+TRANSFER = [("DECRBY", "b:x", 3), ("INCRBY", "c:y", 3)]
+
+
+class Client:
+    """One connection. `send` does not wait."""
+
+    def __init__(self, cluster: TransactionCluster, node: int) -> None:
+        self._cluster = cluster
+        self._connection = cluster.server(node).connect()
+        self._transport = FakeTransport()
+        self._connection.connection_made(self._transport)
+        self._sent = 0
+
+    def send(self, *commands: Sequence[Any]) -> None:
+        self._sent = len(commands)
+        self._transport.written.clear()
+        self._connection.data_received(b"".join(command(*one) for one in commands))
+
+    def send_multi(self, commands: Commands) -> None:
+        self.send(["MULTI"], *commands, ["EXEC"])
+
+    def has_reply(self) -> bool:
+        return not self._connection.pending and bool(self._transport.written)
+
+    def reply(self) -> Any:
+        """To the last command that was sent."""
+        self._cluster.run_until(self.has_reply)
+        replies = parse_replies(b"".join(self._transport.written))
+        assert len(replies) == self._sent
+        return replies[-1]
+
+    def call(self, *arguments: Any) -> Any:
+        self.send(arguments)
+        return self.reply()
+
+    def multi(self, commands: Commands) -> Any:
+        self.send_multi(commands)
+        return self.reply()
+
+
+class TransactionCluster(MembershipCluster):
+    def __init__(self, size: int = 3, **more: Any) -> None:
+        super().__init__(size, defaults=BucketProperties(conflicts="none"), **more)
+        self._servers: dict[int, Any] = {}
+
+    def server(self, node: int) -> Any:
+        if node not in self._servers or self._servers[node].store is not self.nodes[node]:
+            self._servers[node] = server_of(self, node)
+        return self._servers[node]
+
+    def client(self, node: int) -> Client:
+        return Client(self, node)
+
+    def run_until(self, condition: Callable[[], bool], most_ms: int = 10_000) -> None:
+        for _ in range(most_ms):
+            if condition():
+                return
+            self.world.run(1)
+        raise AssertionError("it did not happen in time")
+
+    def stop_before(self, node: int, action: int) -> list[Callable[[], None]]:
+        """The node keeps its steps with this action to itself. Calling what the list collects sends them late."""
+        coordinator, kept = self.nodes[node].coordinator, list[Callable[[], None]]()
+        put = coordinator.put
+
+        def keep(request: PutRequest, reply: Any, remaining_ms: int = 0, caught_up: bool = False) -> None:
+            if request.step is not None and request.step.action == action and not remaining_ms:
+                kept.append(lambda: put(request, reply))
+            else:
+                put(request, reply, remaining_ms, caught_up)
+
+        coordinator.put = keep  # type: ignore[method-assign]
+        return kept
+
+    def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
+        """Kill the coordinator of a transaction just before that step."""
+        kept = self.stop_before(node, action)
+        self.client(node).send_multi(commands)
+        self.run_until(lambda: bool(kept))
+        self.kill(node)
+
+    def pending(self) -> list[Pending]:
+        alive = [node for number, node in self.nodes.items() if self.ports[number].alive]
+        return [pending for node in alive for pending in node.storage.registers.open.values()]
