@@ -55,7 +55,7 @@ class Client:
 
 class TransactionCluster(MembershipCluster):
     def __init__(self, size: int = 3, **more: Any) -> None:
-        super().__init__(size, defaults=BucketProperties(conflicts="none"), **more)
+        super().__init__(size, defaults=BucketProperties(conflicts="none", strict=True), **more)
         self._servers: dict[int, Any] = {}
 
     def server(self, node: int) -> Any:

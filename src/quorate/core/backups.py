@@ -10,6 +10,8 @@ from quorate.core.store import Admin, Failure
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """Of a backup's id: the time when it was begun, in UTC."""
 KEEP_MAX: Final = 10_000
+PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
+"""Of the pause that transactions on several keys make while the stores are copied."""
 
 
 class Backups(Protocol):
@@ -24,6 +26,10 @@ class Backups(Protocol):
         region only. Fails with `caller` if another one is being
         written.
         """
+        ...
+
+    def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Go to one of the `PAUSE_STAGES`. The reply says whether a pause is `needed` in this cluster."""
         ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:

@@ -9,20 +9,23 @@ A proposer may apply a step twice, so each one recognises its own effect.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.changes import ALWAYS, Outcomes
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import has_expired, lives
 from quorate.core.limits import COMMIT_MARKS_MAX
-from quorate.core.record_types import EMPTY_CONTEXT, Actor, CommitMark, Intent, Pending, Record, Step
+from quorate.core.record import decode_record, encode_record
+from quorate.core.record_types import EMPTY_CONTEXT, Actor, CommitMark, Intent, KeyName, Pending, Record, Step
 from quorate.core.register_values import NextEvent, RegisterValue, Request, Result
+from quorate.core.registers import pending_in
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.core.transactions import (
     ABORTED,
@@ -70,7 +73,19 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
     return value.apply(request)
 
 
-def committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
+def restored(key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None]) -> bytes:
+    """A record of a backup, with its intent resolved. `body_of` gives other records of the same backup."""
+    intent = (pending_in(body) or _NOTHING).intent
+    if intent is None:
+        return body
+    record: Record = decode_record(body)
+    if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
+        actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
+        record = _committed(record, intent, key, lambda _: (actor, 0)).record or record
+    return encode_record(record)
+
+
+def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
     """`record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event)
     if intent.write:
@@ -171,7 +186,7 @@ def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
     if intent is None or intent.transaction != step.transaction or value.record is None:
         return
     if step.action == APPLY:
-        after = committed(value.record, intent, key, value.next_event)
+        after = _committed(value.record, intent, key, value.next_event)
         value.record, value.dot = after.record, after.dot or value.dot
     _set(value, None, pending.marks)
 

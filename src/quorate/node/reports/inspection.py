@@ -128,6 +128,7 @@ class Inspection:
             "clients_held_bytes": self._load.memory.held_bytes + self._load.memory.reading_bytes,
             "clients_held_bytes_max": self._load.memory.bytes_max,
             "background_rate_per_s": round(self._load.background.rate_per_s),
+            "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
             "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
         }

@@ -35,9 +35,13 @@ class BackupPause:
         self.lapsed = False
         """The latest pause has ended by itself."""
 
+    @property
+    def holds(self) -> bool:
+        return self._lease is not None
+
     async def outside(self, work: Coroutine[Any, Any, T]) -> T:
         """Run work that changes intents or marks, when there is no pause."""
-        while self._lease is not None:
+        while self.holds:
             await pause(self._ports, _LOOK_MS)
         self._running += 1
         result = await work
@@ -45,12 +49,11 @@ class BackupPause:
         return result
 
     def drain(self, done: Callable[[None], None]) -> None:
-        self.lapsed = False
         self.renew()
         run(self._drained(), done)
 
     def freeze(self) -> None:
-        self._registers.frozen = True
+        self._registers.frozen, self.lapsed = True, False
         self.renew()
 
     def renew(self) -> None:

@@ -6,15 +6,19 @@ hints in a part are read beside its records, one stream for each node that they 
 Versions of a key merge as they do between replicas. So the parts need not be from one instant, one part can stand in
 for a damaged one, and the new cluster can have other members and partitions.
 
+An intent is resolved by its primary's record. That is right because transactions pause while the nodes make their
+copies (`node.transactions.backup_pause`).
+
 Rejected: a backup read through one node (slow, and without tombstones and hints); a central list of the parts (it could
-be lost); a barrier that all nodes pass together (one slow node would hold up all writes).
+be lost); a barrier for all writes (one slow node would hold them up).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from functools import cache
+from contextlib import suppress
+from functools import cache, lru_cache
 from typing import Final
 
 import msgspec
@@ -24,16 +28,22 @@ from quorate.core.causality.dotted_version_vectors import resolve_last_write_win
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import prefix_end, split_storage_key, storage_key
+from quorate.core.intents import restored
+from quorate.core.keyspace import canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
+from quorate.core.record_types import KeyName
+from quorate.core.registers import joined
 from quorate.server.backups.parts import STORE_NAME, Backup, folder_of
 
 log = logging.getLogger("quorate.backup")
 
 _END: Final = b"\xff\xff\xff"
 """Above all storage keys, which begin with a partition."""
+_NEVER_WRITTEN: Final = b"\x80"
+"""An encoded clock without events. Such a record has only carried an intent."""
+_PRIMARIES_KEPT: Final = 16
 
 
 def _resolved(body: bytes) -> bytes:
@@ -48,7 +58,8 @@ class BackupReader:
     """The records of `backup`, or of one `bucket` in it. Raises `StorageError`. Close it after use."""
 
     def __init__(self, backup: Backup, bucket: bytes = b"") -> None:
-        self.partitions = backup.newest.cluster().ring.partitions
+        self._ring = backup.newest.cluster().ring
+        self.partitions = self._ring.partitions
         self.damaged = 0
         """Copies of records that could not be read. Other parts have theirs."""
         self._bucket = bucket
@@ -59,9 +70,22 @@ class BackupReader:
     def records(self) -> Iterator[StoredRecord]:
         """(storage key, body) of each key, in order."""
         resolves = cache(self._resolves)
+        body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for snapshot in self._snapshots for stream in self._streams(snapshot)]
-        for key, body in merged_records(streams, self._is_register):
-            yield key, _resolved(body) if resolves(split_storage_key(key)[1]) else body
+        for key, merged in merged_records(streams, self._is_register):
+            body = restored(key, merged, body_of)
+            if not body.startswith(_NEVER_WRITTEN, 1):
+                yield key, _resolved(body) if resolves(split_storage_key(key)[1]) else body
+
+    def _body_of(self, name: KeyName) -> bytes | None:
+        """The record of one register, also of a bucket that is not being read."""
+        key = storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
+        bodies = []
+        for snapshot in self._snapshots:
+            for _, stored in snapshot.scan(Space.DATA, key, key + b"\0"):
+                with suppress(DamagedRecord):  # It is counted when its turn comes.
+                    bodies.append(unpack(key, stored)[2])
+        return joined(bodies) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
         return self._newest.properties(split_storage_key(key)[1]).serialised

@@ -20,7 +20,7 @@ from quorate.core.ring.regions import region_of
 from quorate.core.store import Admin, Failure
 from quorate.node.node import Node
 from quorate.server.backups.parts import Part, StoredFile, is_id
-from quorate.server.backups.writer import PartWriter, Progress, prune
+from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, prune
 from quorate.server.directory.data_directory import Identity
 from quorate.server.directory.json_files import reason
 
@@ -38,6 +38,10 @@ class _Written:
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.unfilled = sorted(node.filling.partitions)
         self.receives_hints = bool(node.filling.owing)
+        self.paused = node.backup_pause.holds
+        """Transactions were to pause until the store is copied."""
+        self.pinned = False
+        """The store is copied: later writes are not in this part."""
         self.progress = Progress()
         self.problem = ""
         self.ended = False
@@ -93,6 +97,20 @@ class BackupService:
         written.thread.start()
         reply(Admin(self._document()))
 
+    def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
+        node, pause = self._node, self._node.backup_pause
+        answer = Admin({"needed": node.transactions() is not None and node.view.has_registers})
+        if stage == "DRAIN" and answer.document["needed"]:
+            pause.drain(lambda _: reply(answer))
+            return
+        if stage == "FREEZE":
+            pause.freeze()
+        elif stage == "RENEW" and pause.holds:
+            pause.renew()
+        elif stage == "END":
+            pause.end()
+        reply(answer)
+
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
         if self._running():
             self._scheduler.call_later(PROGRESS_MS, lambda: reply(Admin(self._document())))
@@ -127,8 +145,15 @@ class BackupService:
 
     def _write(self, written: _Written, writer: PartWriter) -> None:
         """In the part's own thread."""
+
+        def copy_store(copy: Path) -> None:
+            self._copy_store(copy)
+            if written.paused and not self._node.backup_pause.holds:
+                raise BackupFailed("transactions went on before this node had copied its store. Start another backup")
+            written.pinned = True
+
         try:
-            writer.write(self._copy_store, self._copy)
+            writer.write(copy_store, self._copy)
         except QuorateError as error:
             written.problem = str(error)
             log.error("backup %s has failed on this node: %s", written.backup_id, error)
@@ -180,6 +205,7 @@ class BackupService:
             "seconds": round(written.seconds or time.monotonic() - written.began_s, 1),
             "number": self._identity.number,
             "metadata": written.metadata if written.ended else "",
+            "pinned": written.pinned,
             "unfilled": written.unfilled,
             "receives_hints": written.receives_hints,
         }

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.arguments import integer
 from quorate.api.resp.command import ADMIN, Command
-from quorate.core.backups import KEEP_MAX, Backups
+from quorate.core.backups import KEEP_MAX, PAUSE_STAGES, Backups
 from quorate.core.causality.actor import EPOCH_MASK
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name, split_name
@@ -24,7 +24,7 @@ ID_BYTES_MAX: Final = 16
 
 
 def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.BACKUP START folder id [FULL] [REGION]`, `KV.BACKUP STATUS`, `KV.BACKUP PRUNE folder keep`."""
+    """`KV.BACKUP START folder id [FULL] [REGION]`, `STATUS`, `PAUSE stage`, or `PRUNE folder keep`."""
     backups = _backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -32,6 +32,8 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
         case [b"START", folder, name, *options] if {one.upper() for one in options} <= {b"FULL", b"REGION"}:
             full, regional = (any(one.upper() == word for one in options) for word in (b"FULL", b"REGION"))
             backups.start(_path(folder), _id(name), full, regional, connection.pending_reply().tell)
+        case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
+            backups.pause(stage.upper().decode(), connection.pending_reply().tell)
         case [b"PRUNE", folder, keep]:
             backups.prune(
                 _path(folder), integer(keep, "the number to keep", 1, KEEP_MAX), connection.pending_reply().tell
