@@ -75,7 +75,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
 
 PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
 """What every healthy cluster counts by itself."""
-ACKNOWLEDGED = ("get ok", "put ok", "list ok")
+ACKNOWLEDGED = ("get ok", "put ok", "list ok", "command ok", "multi ok", "script ok")
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
@@ -94,7 +94,7 @@ def injected(faults: Mapping[str, int]) -> int:
 
 def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
     """The expected states that a long batch with every kind of fault never came to; none if it was not such a one."""
-    if options.workload == "mixed" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
+    if options.workload != "storage" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
         return []
     reached = set(states)
     return [state for state in EXPECTED if state not in reached]

@@ -12,10 +12,11 @@ paused, since a message in its memory would be a day old and not know it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import Protocol
 
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.scene import Stakes
 from quorate_testing.sim.random_streams import SeededRng
-from quorate_testing.sim.workload import Workload
 
 QUIET_MS = 6_000
 """Longer than any deadline between nodes, and than a broken connection stays unnoticed."""
@@ -27,10 +28,24 @@ AROUND_MS = 90_000
 """Just below and just above `grace`: further off than clocks may be apart."""
 
 
+class Clients(Protocol):
+    """What faults need from a workload."""
+
+    def stakes(self) -> Stakes: ...
+
+    def rest(self) -> None:
+        """Send no new requests until `resume`."""
+
+    def quiet(self) -> bool:
+        """True if the clients rest, and no request is under way."""
+
+    def resume(self) -> None: ...
+
+
 class Days:
     """One story at a time."""
 
-    def __init__(self, cluster: Cluster, workload: Workload) -> None:
+    def __init__(self, cluster: Cluster, workload: Clients) -> None:
         self._cluster = cluster
         self._workload = workload
         self._note: Callable[[str, str], None] = lambda kind, what: None

@@ -40,6 +40,7 @@ from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 from quorate_testing.sim.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
 from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.run import TransactionSimulation
 from quorate_testing.sim.tuning import Tuning
 from quorate_testing.sim.workload import BUCKET_CHANGING, BUCKET_EXPIRING, Workload
 
@@ -86,7 +87,9 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
 
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> Simulation | MixedSimulation:
+) -> Simulation | MixedSimulation | TransactionSimulation:
+    if options.workload == "transactions":
+        return TransactionSimulation(seed, options, transcript)
     return (MixedSimulation if options.workload == "mixed" else Simulation)(seed, options, transcript)
 
 

@@ -25,6 +25,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of
 from quorate_testing.sim.trace import KIND_CONNECTION, KIND_FAULT, KIND_FRAME, KIND_INVOKE, KIND_LOST, KIND_RESULT
+from quorate_testing.sim.transactions.run import TransactionSimulation
 from quorate_testing.sim.wording import describe_key, describe_message
 
 _SUBJECT_OF = {
@@ -60,7 +61,7 @@ class Transcript:
 
     def __init__(
         self,
-        simulation: Simulation | MixedSimulation,
+        simulation: Simulation | MixedSimulation | TransactionSimulation,
         write: Callable[[str], None],
         about: str = "",
         only: Collection[str] = (),
@@ -163,7 +164,9 @@ class Transcript:
             self._tell(self._simulation.loop.now_us, f"n{member} disk  {what}, {size}")
 
 
-def keys_about(simulation: Simulation | MixedSimulation, about: str) -> list[tuple[bytes, bytes]]:
+def keys_about(
+    simulation: Simulation | MixedSimulation | TransactionSimulation, about: str
+) -> list[tuple[bytes, bytes]]:
     """The (bucket, key) pairs that a person means by `bucket:key` or `key`; none for "".
 
     Raises `CallerError` if no client uses such a key.

@@ -24,6 +24,7 @@ from quorate_testing.sim.cell_client import NAMES as CELL_NAMES
 from quorate_testing.sim.cell_client import CellClient, CellHistory
 from quorate_testing.sim.client import Client, Request, Result
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.scene import Stakes
 from quorate_testing.sim.history import History, Violation, WriteEntry
 from quorate_testing.sim.keeper import Keeper
 from quorate_testing.sim.layout import REGIONS
@@ -166,6 +167,12 @@ class Workload:
             CellClient(first + place, place, self, streams.stream("cells", place)) for place in range(cell_clients)
         ]
         return made
+
+    def stakes(self) -> Stakes:
+        keys = [*self.keys, *self.cold_keys]
+        return Stakes(
+            self.history, self.promised, self.registers.names, lambda rng: (rng.choice(self.buckets), rng.choice(keys))
+        )
 
     def start(self) -> None:
         self.issuing = True

@@ -22,8 +22,7 @@ import msgspec
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from quorate_testing.trials.nemesis import NEMESES
-from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, Options, Report, Say, run_trial
+from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, Options, Report, Say, run_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT
 
 ALL = "all"
@@ -37,7 +36,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True)
     reports = []
-    for trial in NEMESES if options.trial == ALL else [options.trial]:
+    for trial in TRIALS if options.trial == ALL else [options.trial]:
         with _progress(trial, options.cycles) as say:
             wanted = Options(trial, seed, options.cycles, options.clients)
             report = asyncio.run(run_trial(wanted, say))
@@ -63,7 +62,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         description="Break a cluster of five real processes under load, and check what its clients were told.",
         epilog="example: python -m quorate_testing.trials kill --cycles 200 --json kill.json",
     )
-    parser.add_argument("trial", choices=[*NEMESES, ALL])
+    parser.add_argument("trial", choices=[*TRIALS, ALL])
     parser.add_argument("--seed", type=int, help="repeats the choices of an earlier trial")
     parser.add_argument(
         "--cycles", type=int, default=CYCLES_DEFAULT, help=f"faults, one after the other [{CYCLES_DEFAULT}]"

@@ -40,9 +40,9 @@ table inet quorate {
 
 
 @contextmanager
-def namespaces(count: int) -> Iterator[Namespaces]:
+def namespaces(count: int, *, delays: bool = True) -> Iterator[Namespaces]:
     """A network for nodes 1 to `count`, taken away at the end; raises `Skipped` if it cannot be made."""
-    made = Namespaces(count)
+    made = Namespaces(count, delays=delays)
     made.open()
     try:
         yield made
@@ -102,6 +102,13 @@ class Namespaces:
     async def cut(self, source: int, target: int) -> None:
         """Nothing of `source` reaches `target` any more."""
         await self._rule(target, f"ip saddr {self._host(source)} counter drop")
+
+    async def split(self, side: Sequence[int]) -> None:
+        """Cut these nodes off from the others, in both directions."""
+        others = [number for number in self._numbers if number not in side]
+        for number in self._numbers:
+            hosts = ", ".join(map(self._host, others if number in side else side))
+            await self._rule(number, f"ip saddr {{ {hosts} }} counter drop")
 
     async def lose(self, target: int, percent: int) -> None:
         """So many packets of other nodes, chosen by chance, do not reach `target`."""

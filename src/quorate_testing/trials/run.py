@@ -33,8 +33,11 @@ from quorate_testing.trials.judgement import judge
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.nemesis import NEMESES, Scene
 from quorate_testing.trials.registers import RegisterLoad
+from quorate_testing.trials.transactions import TransactionTrial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
 
+TRANSACTIONS: Final = "transactions"
+TRIALS: Final = (*NEMESES, TRANSACTIONS)
 CYCLES_DEFAULT: Final = 20
 CYCLES_MAX: Final = 10_000
 
@@ -96,6 +99,8 @@ def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
     """What this trial needs beyond processes; raises `Skipped` if it is not to be had."""
     with ExitStack() as stack:
         network = stack.enter_context(namespaces(NODES)) if trial == "network" else None
+        if trial == TRANSACTIONS:
+            network = stack.enter_context(namespaces(NODES, delays=False))
         disk = stack.enter_context(small_disk(folder / f"n{NODES}")) if trial == "disk-full" else None
         yield Ground(network, disk)
 
@@ -107,7 +112,7 @@ async def run_trial(options: Options, say: Say = lambda what, cycles: None) -> R
     began = time.monotonic()
     try:
         with ground_for(options.trial, folder) as ground:
-            await _on(ground, folder, options, report, say)
+            await (_transactions if options.trial == TRANSACTIONS else _on)(ground, folder, options, report, say)
     except Skipped as reason:
         report.skipped.append(f"{options.trial}: {reason}")
     except QuorateError as error:
@@ -170,6 +175,23 @@ async def _on(ground: Ground, folder: Path, options: Options, report: Report, sa
         await registers.close()
         await workload.close()
         await cluster.close()
+
+
+async def _transactions(ground: Ground, folder: Path, options: Options, report: Report, say: Say) -> None:
+    network = ground.network
+    assert network is not None
+
+    def new_cluster(path: Path) -> RealCluster:
+        return RealCluster(path, options.node_command, network.address, network.launcher)
+
+    trial = TransactionTrial(folder, new_cluster, options.seed, options.clients)
+    try:
+        await trial.run(network, options.cycles, lambda what: say(what, sum(trial.faults.values())))
+    finally:
+        report.cycles = sum(trial.faults.values())
+        report.operations = dict(sorted(trial.table.counts.items()))
+        report.faults = dict(sorted(trial.faults.items()))
+        report.violations += trial.table.violations
 
 
 def _here(_number: int) -> Sequence[str]:

@@ -9,7 +9,7 @@ schedule is the same whichever of them are left out. `days.py` tells the stories
 from __future__ import annotations
 
 from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.days import Days
+from quorate_testing.sim.days import Clients, Days
 from quorate_testing.sim.disk import Picture
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.hardware import HardwareFaults
@@ -18,10 +18,9 @@ from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene, Stakes
+from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.trace import Trace
-from quorate_testing.sim.workload import Workload
 
 
 class Faults:
@@ -30,7 +29,7 @@ class Faults:
     def __init__(
         self,
         cluster: Cluster,
-        workload: Workload,
+        workload: Clients,
         streams: Streams,
         trace: Trace,
         kinds: tuple[str, ...],
@@ -38,14 +37,7 @@ class Faults:
     ) -> None:
         """`kinds`: those that may occur at all; the seed chooses among them, unless there is only one. `skipped`: names
         of faults that do not happen."""
-        keys = [*workload.keys, *workload.cold_keys]
-        stakes = Stakes(
-            workload.history,
-            workload.promised,
-            workload.registers.names,
-            lambda rng: (rng.choice(workload.buckets), rng.choice(keys)),
-        )
-        self.scene = scene = Scene(cluster, stakes, streams, trace, skipped)
+        self.scene = scene = Scene(cluster, workload.stakes(), streams, trace, skipped)
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)

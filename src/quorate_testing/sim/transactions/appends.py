@@ -1,0 +1,136 @@
+"""Clients that append unique numbers to lists and strings, and read them. `serializability.py` judges the history.
+
+They use a few keys at a time, and move on to new ones. So reads stay short, many keys are absent when a transaction
+first meets them, and what a dead coordinator leaves on an old key has to be cleared without a client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from quorate_testing.sim.history import FAILED, OK, UNKNOWN
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Answer, Dialogue, Table, Words
+from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
+
+CHECK: Final = "serial"
+WIDTH: Final = 8
+"""Of an element in a string, so that the reply of `APPEND` gives the number of elements."""
+ANOMALIES_SHOWN: Final = 3
+AUDITED_TOGETHER: Final = 16
+
+Plan = Sequence[tuple[str, int]]
+"""(key, the element to append, or 0 to read)"""
+
+
+class Appends:
+    def __init__(self, table: Table, keys_at_once: int, turns_per_key: int) -> None:
+        self._table = table
+        self._keys_at_once = keys_at_once
+        self._turns_per_key = turns_per_key
+        self._turns = 0
+        self.keys = [_key(number) for number in range(keys_at_once)]
+        self.history: list[Transaction] = []
+
+    def opening(self) -> Dialogue[bool]:
+        """Leave tombstones on some keys."""
+        return (yield from self._table.multi([("SET", self.keys[0], ""), ("DEL", self.keys[0])])).ok
+
+    def turn(self, rng: SeededRng) -> Dialogue[object]:
+        self._turns += 1
+        if self._turns % self._turns_per_key == 0:
+            self.keys.append(_key(len(self.keys)))
+        keys = self.keys[-self._keys_at_once * (3 if rng.chance(0.1) else 1) :]
+        form = rng.choice(("single", "single", "mget", "watch", "watch", "reads", "mixed", "mixed", "mixed", "writes"))
+        writes = {"mget": 0.0, "reads": 0.0, "writes": 1.0}.get(form, 0.55)
+        plan = [
+            (rng.choice(keys), next(self._table.numbers) if rng.chance(writes) else 0)
+            for _ in range(1 if form == "single" else 2 + rng.below(3))
+        ]
+        strings = [key for key in keys if not _is_list(key)]
+        if form == "single":
+            return self._single(self._table, self.history, plan)
+        if form == "watch":
+            return self._watching(rng.sample(keys, 1 + rng.below(min(2, len(keys)))), plan[: 1 + rng.below(3)], rng)
+        if form == "mget" and strings:
+            return self._record(self.history, [(key, 0) for key in strings], self._table.command("MGET", *strings))
+        return self._record(self.history, plan, self._table.atomically(_commands(plan), rng))
+
+    def _single(self, table: Table, history: list[Transaction], plan: Plan) -> Dialogue[Transaction]:
+        def send() -> Dialogue[Answer]:
+            outcome, value = yield from table.command(*_commands(plan)[0])
+            return Answer(outcome, [value])
+
+        return self._record(history, plan, send())
+
+    def _watching(self, watched: Sequence[str], plan: Plan, rng: SeededRng) -> Dialogue[None]:
+        """If `EXEC` succeeds, the reads after `WATCH` are a part of the transaction."""
+        if not (yield from self._table.command("WATCH", *watched)).ok:
+            return
+        seen: list[Append | Read] = []
+        for key in watched:
+            seen += (yield from self._single(self._table, self.history, [(key, 0)])).steps
+        if rng.chance(0.3):
+            yield rng.uniform(0.0, 30.0)
+        transaction = yield from self._record(self.history, plan, self._table.multi(_commands(plan)))
+        transaction.steps[:0] = seen
+
+    def _record(self, history: list[Transaction], plan: Plan, request: Dialogue[Answer]) -> Dialogue[Transaction]:
+        now_us = self._table.now_us
+        transaction = Transaction([Append(*step) for step in plan if step[1]], now_us(), name=f"T{len(history)}")
+        history.append(transaction)
+        transaction.outcome, replies = yield from request
+        transaction.ended_us = now_us()
+        if transaction.outcome == OK:
+            transaction.steps = [_step(*step, reply) for step, reply in zip(plan, replies, strict=True)]
+        return transaction
+
+    def audit(self, table: Table) -> Dialogue[bool]:
+        """Read each key alone and then with others, and judge the whole history."""
+        began_us = table.backup_began_us
+        history = self.history if began_us is None else [_for_backup(one, began_us) for one in self.history]
+        plan = [(key, 0) for key in self.keys]
+        for step in plan:
+            if (yield from self._single(table, history, [step])).outcome != OK:
+                return False
+        for first in range(0, len(plan), AUDITED_TOGETHER):
+            part = plan[first : first + AUDITED_TOGETHER]
+            if (yield from self._record(history, part, table.multi(_commands(part)))).outcome != OK:
+                return False
+        for anomaly in anomalies(history)[:ANOMALIES_SHOWN]:
+            table.violated(CHECK, f"{anomaly.kind}: {anomaly.evidence}")
+        return True
+
+
+def _for_backup(transaction: Transaction, began_us: int) -> Transaction:
+    """A backup has all that was acknowledged before it began, and all or nothing of each other transaction."""
+    if transaction.outcome in (OK, FAILED) and transaction.ended_us < began_us:
+        return transaction
+    appends = [Append(step.key, step.element) for step in transaction.steps if isinstance(step, Append)]
+    return replace(transaction, steps=[*appends], outcome=UNKNOWN)
+
+
+def _key(number: int) -> str:
+    return f"{BUCKETS[number % 2]}:{'list' if number % 3 == 2 else 'text'}{number}"
+
+
+def _is_list(key: str) -> bool:
+    return ":list" in key
+
+
+def _commands(plan: Plan) -> list[Words]:
+    def command(key: str, element: int) -> Words:
+        if element:
+            return "RPUSH" if _is_list(key) else "APPEND", key, f"{element:0{WIDTH}}"
+        return ("LRANGE", key, "0", "-1") if _is_list(key) else ("GET", key)
+
+    return [command(*step) for step in plan]
+
+
+def _step(key: str, element: int, reply: Any) -> Append | Read:
+    if element:
+        return Append(key, element, reply if _is_list(key) else reply // WIDTH)
+    parts = reply if _is_list(key) else [reply[start : start + WIDTH] for start in range(0, len(reply or ""), WIDTH)]
+    return Read(key, tuple(map(int, parts)))

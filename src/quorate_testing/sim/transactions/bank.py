@@ -1,0 +1,73 @@
+"""A bank: clients move money between accounts in every way that the store offers, and each read must show the total.
+
+An empty account is deleted, so transactions also meet absent keys and tombstones.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Table, Words, spread
+
+CHECK: Final = "bank"
+TOTAL: Final = 1_000
+YEAR_S: Final = 365 * 86_400
+CLOSE_ACCOUNT: Final = """
+local balance = redis.call('GET', KEYS[1])
+if not balance then return 0 end
+redis.call('DEL', KEYS[1])
+return redis.call('INCRBY', KEYS[2], balance)"""
+
+
+class Bank:
+    def __init__(self, table: Table, accounts: int) -> None:
+        self._table = table
+        self.keys = spread("account", accounts)
+
+    def opening(self) -> Dialogue[bool]:
+        words = [word for key in self.keys for word in (key, str(TOTAL))]
+        return (yield from self._table.multi([("MSET", *words), ("DEL", *self.keys[1:])])).ok
+
+    def turn(self, rng: SeededRng) -> Dialogue[object]:
+        table, (source, target), amount = self._table, rng.sample(self.keys, 2), 1 + rng.below(50)
+        form = rng.choice(("add", "add", "watch", "close", "touch", "read", "read"))
+        if form == "add":
+            return table.atomically([("DECRBY", source, str(amount)), ("INCRBY", target, str(amount))], rng)
+        if form == "watch":
+            return self._transfer_watching(source, target, amount if rng.chance(0.6) else None)
+        if form == "close":
+            return table.script(CLOSE_ACCOUNT, [source, target])
+        if form == "touch":  # A write to one key, which must not undo or skip a transfer that is under way.
+            return table.command(*rng.choice((("INCRBY", source, "0"), ("EXPIRE", source, str(YEAR_S)))))
+        if rng.chance(0.5):
+            return self.audit(table)
+        return self._check(table, table.atomically([("GET", key) for key in self.keys], rng))
+
+    def _transfer_watching(self, source: str, target: str, amount: int | None) -> Dialogue[None]:
+        """`amount`: None for all that there is."""
+        table, balances = self._table, []
+        if not (yield from table.command("WATCH", source, target)).ok:
+            return
+        for key in (source, target):
+            answer = yield from table.command("GET", key)
+            if not answer.ok:
+                return
+            balances.append(int(answer.value or 0))
+        amount = balances[0] if amount is None else amount
+        yield from table.multi([_store(source, balances[0] - amount), _store(target, balances[1] + amount)])
+
+    def audit(self, table: Table) -> Dialogue[bool]:
+        return self._check(table, table.command("MGET", *self.keys))
+
+    def _check(self, table: Table, request: Dialogue[Answer]) -> Dialogue[bool]:
+        answer = yield from request
+        if answer.ok:
+            table.count("sums checked")
+            if (total := sum(int(balance or 0) for balance in answer.value)) != TOTAL:
+                table.violated(CHECK, f"the accounts hold {total}, not {TOTAL}: {answer.value}")
+        return answer.ok
+
+
+def _store(key: str, balance: int) -> Words:
+    return ("SET", key, str(balance)) if balance else ("DEL", key)

@@ -1,0 +1,62 @@
+"""Strikes the coordinator of a transaction between two of its steps.
+
+Faults that come at a random time almost never hit the milliseconds of a commit. These come a drawn number of callbacks
+after a request has arrived. A coordinator that is only paused or cut off is the harder case: it goes on after other
+nodes have given its transaction up.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate_testing.sim.faults.scene import Occurrence
+from quorate_testing.sim.faults.schedule import Faults
+from quorate_testing.sim.random_streams import SeededRng
+
+CALLBACKS_MAX: Final = (12, 30, 60)
+ABSENCES_MS: Final = (50.0, 400.0, 1_500.0, 4_000.0)
+BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
+"""Each occurs only if the options allow this kind of fault."""
+
+
+class Deaths:
+    def __init__(self, faults: Faults, rng: SeededRng, kinds: tuple[str, ...]) -> None:
+        self._faults = faults
+        self._scene = faults.scene
+        self._rng = rng
+        self._blows = [blow for blow in BLOWS if blow in kinds]
+        self._mean_interval_ms = rng.choice((500.0, 1_000.0, 3_000.0))
+        self._next_us = 0
+        self._named = 0
+
+    def on_transaction(self, number: int) -> None:
+        """A request is about to reach node `number`."""
+        cluster = self._scene.cluster
+        process = cluster.machines[number].process
+        if not (self._blows and self._scene.running) or cluster.loop.now_us < self._next_us or process is None:
+            return
+        self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
+        self._named += 1
+        fault = self._scene.occurrence(f"t{self._named}")
+        if fault is not None and not process.fuse:
+            callbacks = 2 + fault.rng.below(fault.rng.choice(CALLBACKS_MAX))
+            process.light_fuse(callbacks, lambda: self._strike(number, fault))
+
+    def _strike(self, number: int, fault: Occurrence) -> None:
+        scene, cluster = self._scene, self._scene.cluster
+        process = cluster.machines[number].process
+        if not scene.running or self._faults.skipping or process is None:
+            return
+        blow, for_ms = fault.rng.choice(self._blows), fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
+        others = [other for other in cluster.present() if other != number]
+        if blow == "pause":
+            until_us = cluster.loop.now_us + int(1000 * for_ms)
+            process.pause(until_us)
+            cluster.network.process_paused(number, until_us)
+        elif blow == "isolate":
+            scene.block([pair for other in others for pair in ((number, other), (other, number))], for_ms)
+        elif blow == "one way":
+            scene.block([(other, number) for other in others], for_ms)
+        else:
+            self._faults.processes.hit(number, blow, fault)
+        scene.note(fault, blow, f"n{number}, a coordinator")

@@ -1,0 +1,128 @@
+"""How a client talks to a node without doing IO: it yields pipelines, and its driver sends back the replies."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
+
+import hiredis
+
+from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
+from quorate_testing.sim.random_streams import SeededRng
+
+T = TypeVar("T")
+Words = Sequence[str]
+Dialogue = Generator[Sequence[Words] | float, list[Any], T]
+"""Yields a pipeline, or a pause in milliseconds, on one connection. A reply that never came is `LOST`."""
+
+BUCKETS: Final = ("locks", "ledger")
+"""Both have `conflicts=none`. The simulated operator changes n of the first."""
+LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
+NOT_DONE: Final = ("UNAVAILABLE", "OVERLOADED", "LATE", "EXECABORT")
+SCRIPT: Final = """
+local replies = {}
+for i, command in ipairs(ARGV) do
+  local words = {}
+  for word in string.gmatch(command, '[^ ]+') do words[#words + 1] = word end
+  replies[i] = redis.call(words[1], KEYS[tonumber(words[2])], unpack(words, 3))
+end
+return replies"""
+"""Runs each argument as a command on one key, which is given by its place in KEYS."""
+
+
+class Answer(NamedTuple):
+    outcome: Outcome
+    value: Any = None
+
+    @property
+    def ok(self) -> bool:
+        return self.outcome == OK
+
+
+class Game(Protocol):
+    """Some keys, what clients do to them, and what must hold."""
+
+    keys: list[str]
+
+    def opening(self) -> Dialogue[bool]:
+        """Write the first values. True if that was done."""
+
+    def turn(self, rng: SeededRng) -> Dialogue[object]:
+        """One transaction or command."""
+
+    def audit(self, table: Table) -> Dialogue[bool]:
+        """Read all keys, with no writer running, and report to `table`. True if all reads were answered."""
+
+
+class Table:
+    """What all clients share: the time, unique numbers, counts of outcomes, and the violations that they saw."""
+
+    def __init__(self, now_us: Callable[[], int], backup_began_us: int | None = None) -> None:
+        """`backup_began_us`: the keys are those of a restored backup, which was begun then."""
+        self.now_us = now_us
+        self.backup_began_us = backup_began_us
+        self.numbers = itertools.count(1)
+        self.counts: dict[str, int] = {}
+        self.violations: list[Violation] = []
+
+    def count(self, what: str) -> None:
+        self.counts[what] = self.counts.get(what, 0) + 1
+
+    def violated(self, check: str, message: str) -> None:
+        if self.backup_began_us is not None:
+            check, message = "backup", f"{check}: {message}"
+        self.violations.append(Violation(check, f"at {self.now_us() / 1000:.1f} ms, {message}"))
+
+    def command(self, *words: str) -> Dialogue[Answer]:
+        (reply,) = yield [words]
+        return self._answer("command", [words], reply)
+
+    def multi(self, commands: Sequence[Words]) -> Dialogue[Answer]:
+        """`FAILED` also if a watched key has changed."""
+        *_, reply = yield [("MULTI",), *commands, ("EXEC",)]
+        if reply is None:
+            return self._counted("multi", Answer(FAILED))
+        if isinstance(reply, list) and any(isinstance(one, hiredis.ReplyError) for one in reply):
+            self.violated("reply", f"a transaction was done in part: {commands} → {reply}")
+            return Answer(UNKNOWN)
+        return self._answer("multi", commands, reply)
+
+    def script(self, source: str, keys: Sequence[str], *arguments: str) -> Dialogue[Answer]:
+        (reply,) = yield [("EVAL", source, str(len(keys)), *keys, *arguments)]
+        return self._answer("script", [keys, arguments], reply)
+
+    def atomically(self, commands: Sequence[Words], rng: SeededRng) -> Dialogue[Answer]:
+        """Run commands that have one key each, with `MULTI` or in a script."""
+        if rng.chance(0.7):
+            return (yield from self.multi(commands))
+        keys = list(dict.fromkeys(words[1] for words in commands))
+        lines = [" ".join([name, str(keys.index(key) + 1), *rest]) for name, key, *rest in commands]
+        return (yield from self.script(SCRIPT, keys, *lines))
+
+    def _answer(self, kind: str, request: object, reply: Any) -> Answer:
+        if not isinstance(reply, hiredis.ReplyError):
+            return self._counted(kind, Answer(OK, reply))
+        code = str(reply).split()[0]
+        if code != "UNKNOWN" and code not in NOT_DONE:
+            self.violated("reply", f"{request} → {reply}")
+        return self._counted(kind, Answer(FAILED if code in NOT_DONE else UNKNOWN))
+
+    def _counted(self, kind: str, answer: Answer) -> Answer:
+        self.count(f"{kind} {answer.outcome}")
+        return answer
+
+
+def spread(name: str, count: int) -> list[str]:
+    """Keys in different slots of both buckets."""
+    return [f"{BUCKETS[number % 2]}:{name}{number}" for number in range(count)]
+
+
+def in_buckets(pipeline: Sequence[Words], suffix: str) -> Sequence[Words]:
+    """The same commands for the buckets whose names end in `suffix`, where a backup was restored."""
+    if not suffix:
+        return pipeline
+    prefixes = tuple(f"{bucket}:" for bucket in BUCKETS)
+    return [
+        [word.replace(":", f"{suffix}:") if word.startswith(prefixes) else word for word in one] for one in pipeline
+    ]

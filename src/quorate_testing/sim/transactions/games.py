@@ -1,0 +1,28 @@
+"""The games of a run. A game that is listed several times gets as many more turns."""
+
+from __future__ import annotations
+
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.appends import Appends
+from quorate_testing.sim.transactions.bank import Bank
+from quorate_testing.sim.transactions.dialogue import Game, Table
+from quorate_testing.sim.transactions.invariants import Leases, Tokens, Triplets
+
+
+def all_games(table: Table) -> list[Game]:
+    return [
+        *[Appends(table, keys_at_once=6, turns_per_key=20)] * 4,
+        *[Bank(table, accounts=8)] * 6,
+        *_invariants(table),
+    ]
+
+
+def _invariants(table: Table) -> list[Game]:
+    return [Tokens(table, in_sets=False), Tokens(table, in_sets=True), Triplets(table), Leases(table)]
+
+
+def choose_games(table: Table, rng: SeededRng) -> list[Game]:
+    appends = Appends(table, keys_at_once=2 + rng.below(5), turns_per_key=rng.choice((3, 10, 30)))
+    bank = Bank(table, accounts=2 + rng.below(4))
+    others = _invariants(table)
+    return [*[appends] * rng.choice((1, 3, 6)), *[bank] * rng.choice((1, 2)), *rng.sample(others, rng.below(3))]

@@ -1,0 +1,193 @@
+"""The trial of transactions: the simulator's clients and checks, on real processes that are killed, paused and cut off.
+
+`quorate backup` runs during the faults. In the end each backup is restored and checked like the cluster itself: the
+first as a whole into a new cluster, and the others bucket by bucket under new names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from quorate.cli.exit_codes import OK, UNAVAILABLE
+from quorate.core.errors import Unavailable
+from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
+from quorate_testing.sim.transactions.games import all_games
+from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, TrialError
+from quorate_testing.trials.dialogues import converse
+from quorate_testing.trials.link import ask
+from quorate_testing.trials.namespaces import Namespaces
+from quorate_testing.trials.workload import now_us
+
+BACKUPS: Final = 4
+THINK_MEAN_S: Final = 0.04
+RETRY_S: Final = 0.5
+
+
+class TransactionTrial:
+    """`table` has the outcomes and violations, and `faults` counts the faults by kind."""
+
+    def __init__(self, folder: Path, new_cluster: Callable[[Path], RealCluster], seed: int, clients: int) -> None:
+        self._folder = folder
+        self._new_cluster = new_cluster
+        self._cluster = new_cluster(folder / "original")
+        streams, began_us = Streams(seed), now_us()
+        self._rng = streams.stream("nemesis")
+        self._clients = [streams.stream("client", number) for number in range(clients)]
+        self.table = Table(lambda: now_us() - began_us)
+        self._turns = all_games(self.table)
+        self._games = list(dict.fromkeys(self._turns))
+        self._issuing = True
+        self._backups: list[tuple[Path, int]] = []
+        """Each with the time at which it was begun."""
+        self.faults: dict[str, int] = {}
+
+    async def run(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
+        """Raises `TrialError` if it cannot reach a verdict."""
+        try:
+            await self._open()
+            await self._under_faults(network, cycles, say)
+            say("reading all keys")
+            await self._audit(self.table)
+            say("restoring the backups")
+            await self._restore_all()
+        finally:
+            await self._cluster.close()
+
+    async def _open(self) -> None:
+        cluster = self._cluster
+        await cluster.start_all()
+        for bucket in BUCKETS:
+            await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none")
+        for game in self._games:
+            if not await converse(cluster.addresses()[0], cluster.password, game.opening()):
+                raise TrialError(f"a healthy cluster does not write {game.keys}")
+
+    async def _under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
+        clients = [asyncio.create_task(self._client(rng)) for rng in self._clients]
+        backups: list[asyncio.Task[None]] = []
+        try:
+            for cycle in range(cycles):
+                if cycle * BACKUPS // cycles >= len(backups) and all(backup.done() for backup in backups):
+                    backups.append(asyncio.create_task(self._back_up(self._folder / f"backup{len(backups)}")))
+                await self._fault(network)
+                say("under faults")
+            await self._cluster.start_all()
+            await asyncio.gather(*backups)
+            self._issuing = False
+            await asyncio.gather(*clients)
+        finally:
+            for task in (*clients, *backups):
+                task.cancel()
+            await asyncio.gather(*clients, *backups, return_exceptions=True)
+
+    async def _client(self, rng: SeededRng) -> None:
+        cluster = self._cluster
+        while self._issuing:
+            await asyncio.sleep(rng.exponential(THINK_MEAN_S))
+            with suppress(Unavailable):
+                await converse(rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).turn(rng))
+
+    async def _fault(self, network: Namespaces) -> None:
+        """One fault. It may come while a node is still starting after the last."""
+        rng, nodes = self._rng, list(self._cluster.nodes.values())
+        await asyncio.sleep(rng.uniform(0.05, 0.5))
+        starting = [node for node in nodes if not node.ready]
+        for node in starting[1:]:
+            await node.wait_ready()
+        kind = rng.choice(("kill", "pause", "partition"))
+        victims = rng.sample([node for node in nodes if node.ready], 2 if rng.chance(0.25) else 1)
+        lasts_s = rng.uniform(1.5, 3.5) if rng.chance(0.15) else rng.uniform(0.1, 0.9)
+        if kind == "kill":
+            for node in victims:
+                await node.kill()
+                await node.start()
+        elif kind == "pause":
+            for node in victims:
+                node.pause()
+            await asyncio.sleep(lasts_s)
+            for node in victims:
+                node.resume()
+        else:
+            await network.split([node.number for node in victims])
+            await asyncio.sleep(lasts_s)
+            await network.heal()
+        self.faults[kind] = self.faults.get(kind, 0) + 1
+
+    async def _back_up(self, folder: Path) -> None:
+        """Try until a backup reports that it has every acknowledged write."""
+        deadline, attempt = time.monotonic() + 2 * WAIT_S, 0
+        while True:
+            attempt += 1
+            began_us, path = self.table.now_us(), folder / str(attempt)
+            code, output, errors = await self._quorate("backup", str(path), "--json")
+            if code in (OK, UNAVAILABLE) and output and json.loads(output).get("covered"):
+                self._backups.append((path, began_us))
+                return
+            self.table.count("backups refused")
+            if time.monotonic() > deadline:
+                raise TrialError(f"no backup succeeds: {output} {errors}")
+            await asyncio.sleep(RETRY_S)
+
+    async def _restore_all(self) -> None:
+        for number, (path, began_us) in enumerate(self._backups[1:]):
+            for bucket in BUCKETS:
+                await self._restore(path, "--bucket", bucket, "--as", f"{bucket}{number}")
+            await self._audit_backup(began_us, str(number))
+        await self._cluster.stop_all()
+        self._cluster = self._new_cluster(self._folder / "restored")
+        await self._cluster.start_all()
+        await self._restore(self._backups[0][0])
+        await self._audit_backup(self._backups[0][1], "")
+        await self._cluster.stop_all()
+
+    async def _restore(self, path: Path, *options: str) -> None:
+        code, _, errors = await self._quorate("restore", str(path), *options)
+        if code != OK:
+            raise TrialError(f"the restore of {path} has failed: {errors}")
+
+    async def _audit_backup(self, began_us: int, suffix: str) -> None:
+        table = Table(self.table.now_us, began_us)
+        await self._audit(table, suffix)
+        self.table.violations += table.violations
+        self.table.count("backups restored")
+
+    async def _audit(self, table: Table, suffix: str = "") -> None:
+        deadline = time.monotonic() + WAIT_S
+        for game in self._games:
+            while not await self._ask_any(game.audit(table), suffix):
+                if time.monotonic() > deadline:
+                    raise TrialError(f"{game.keys[:3]} cannot be read")
+                await asyncio.sleep(RETRY_S)
+
+    async def _ask_any(self, dialogue: Dialogue[bool], suffix: str) -> bool:
+        cluster = self._cluster
+        with suppress(Unavailable):
+            return await converse(self._rng.choice(cluster.addresses()), cluster.password, dialogue, suffix)
+        return False
+
+    async def _quorate(self, *arguments: str) -> tuple[int, str, str]:
+        """(exit code, output, errors) of a command."""
+        cluster = self._cluster
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "quorate", *arguments, "--node", cluster.addresses()[self._rng.below(NODES)]),
+            env={**os.environ, "QUORATE_PASSWORD": cluster.password},
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+        )
+        try:
+            output, errors = await asyncio.wait_for(process.communicate(), 2 * WAIT_S)
+        except TimeoutError:
+            raise TrialError(f"`quorate {arguments[0]}` did not end within {2 * WAIT_S:g} s") from None
+        finally:
+            if process.returncode is None:
+                process.kill()
+        return await process.wait(), output.decode(), errors.decode()
