@@ -77,10 +77,11 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.command("sim", epilog="Example: quorate sim --seed 1 --runs 300 --jobs 2")
 @click.option(
     "--workload",
-    type=click.Choice(["storage", "mixed"]),
+    type=click.Choice(["storage", "mixed", "transactions"]),
     default="storage",
     show_default=True,
-    help="storage: puts and gets under every fault. mixed: all types and features on the same keys.",
+    help="storage: puts and gets under every fault. mixed: all types and features on the same keys. "
+    "transactions: several keys at once, under every fault.",
 )
 @click.option("--features", callback=_features, metavar="A,B,…", help="Of `mixed`. By default each seed chooses.")
 @click.option("--level", type=click.IntRange(1, FEATURE_LEVEL_MAX), help="Feature level. By default the highest.")

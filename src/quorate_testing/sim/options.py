@@ -18,8 +18,9 @@ from quorate_testing.sim.history import Violation
 class SimOptions(msgspec.Struct, frozen=True):
     """What a run depends on besides its seed."""
 
-    workload: Literal["storage", "mixed"] = "storage"
-    """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`)."""
+    workload: Literal["storage", "mixed", "transactions"] = "storage"
+    """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
+    `transactions`: several keys at once, under every fault (`transactions`)."""
     features: tuple[str, ...] = ()
     """Of the mixed workload; empty: the seed chooses."""
     level: int = 0

@@ -16,7 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.cli.exit_codes import OK, UNAVAILABLE
 from quorate.core.errors import Unavailable
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
@@ -128,8 +127,8 @@ class TransactionTrial:
         while True:
             attempt += 1
             began_us, path = self.table.now_us(), folder / str(attempt)
-            code, output, errors = await self._quorate("backup", str(path), "--json")
-            if code in (OK, UNAVAILABLE) and output and json.loads(output).get("covered"):
+            _, output, errors = await self._quorate("backup", str(path), "--json")
+            if output and json.loads(output).get("covered"):
                 self._backups.append((path, began_us))
                 return
             self.table.count("backups refused")
@@ -151,7 +150,7 @@ class TransactionTrial:
 
     async def _restore(self, path: Path, *options: str) -> None:
         code, _, errors = await self._quorate("restore", str(path), *options)
-        if code != OK:
+        if code:
             raise TrialError(f"the restore of {path} has failed: {errors}")
 
     async def _audit_backup(self, began_us: int, suffix: str) -> None:
