@@ -15,6 +15,7 @@ from quorate import _compiled as _compiled  # Before any other module of the pac
 if TYPE_CHECKING:
     from quorate import aio
     from quorate.client.synchronous import Bucket, Client, connect
+    from quorate.client.synchronous_transactions import Transaction
     from quorate.client.values import Codec, Got, Sibling
     from quorate.core.errors import (
         CallerError,
@@ -42,6 +43,7 @@ __all__ = [
     "QuorateError",
     "Sibling",
     "SiblingsError",
+    "Transaction",
     "Unavailable",
     "aio",
     "connect",
@@ -49,6 +51,7 @@ __all__ = [
 
 _EXPORTS = {
     "quorate.client.synchronous": ("Bucket", "Client", "connect"),
+    "quorate.client.synchronous_transactions": ("Transaction",),
     "quorate.client.values": ("Codec", "Got", "Sibling"),
     "quorate.core.errors": (
         "CallerError",

@@ -10,22 +10,25 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Seque
 from functools import partial
 from ssl import SSLContext
 from time import monotonic
-from typing import Any, overload
+from typing import Any, TypeVar, overload
 
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.asynchronous_locks import Lock
+from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.connections.credentials import credentials
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
-from quorate.client.policy.pauses import UPDATE_ATTEMPTS_SHARE, contention_pauses
+from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
 from quorate.client.wire.protocol import Command
-from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, Unavailable
+from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.ring.ring import Ring
+
+T = TypeVar("T")
 
 _CONVERSION_POLL_S = 0.1
 _CONVERSION_POLLS_MAX = 6_000
@@ -53,6 +56,19 @@ class Client:
         Raises `CallerError` if it cannot be a bucket's name.
         """
         return Bucket(self._calls, commands.bucket_of(name), codec)
+
+    async def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
+        """Run `function(tx)` as one transaction on any keys of `conflicts=none` buckets, and return its result.
+
+        The function reads and writes through `tx.bucket(name)`. Its writes take effect together when it returns, and
+        not at all if it raises. If a key that it has read changes before then, its result or exception is discarded and
+        it runs again, so it should have no other effects.
+
+        Nothing was written after `CallerError`, `Unavailable`, or `ConditionNotMet`, which means that other clients
+        were faster for `timeout_ms` (by default a minute). After `OutcomeUnknown`, either all writes take effect or
+        none: read the keys to find out.
+        """
+        return await run_transaction(self._calls, function, timeout_ms)
 
     async def status(self) -> dict[str, Any]:
         """The cluster as one node sees it, with every reachable node's report about itself."""
@@ -185,8 +201,8 @@ class Bucket:
         taken over. After `OutcomeUnknown`, call its `retry()`: another `update` might change the value twice.
 
         In a `conflicts=none` bucket this is atomic. If another client writes between the read and the write, `change`
-        is called again with the new value, so it should do nothing else. If others are faster until the time is over,
-        `ConditionNotMet` is raised, and nothing is written.
+        is called again with the new value, so it should do nothing else. If others are faster for `timeout_ms` (by
+        default a minute), `ConditionNotMet` is raised, and nothing is written.
 
         In other buckets this is no lock: of two updates at once both are kept, as siblings, and the next one merges
         them. In a last-write-wins bucket one of them is lost.
@@ -211,23 +227,39 @@ class Bucket:
         timeout_ms: float | None,
     ) -> Any:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
-        began = monotonic()
-        pauses = contention_pauses(began * 1000 + total_ms * UPDATE_ATTEMPTS_SHARE)
+        time = UpdateTime(monotonic() * 1000, commands.check_timeout(total_ms), timeout_ms is None)
         while True:
-            left_ms = commands.left_ms(total_ms, monotonic() - began)
+            left_ms = time.left_ms(monotonic() * 1000)
             command = commands.get_command(self._name, key, None)
             got = got_of_reply(await self._calls.execute(command, self._name, left_ms), self._codec)
-            began += command.waited_ms / 1000
-            left_ms = commands.left_ms(total_ms, monotonic() - began)
+            time.waited(command.waited_ms)
+            left_ms = time.left_ms(monotonic() * 1000)
             value = commands.changed(change(merged_value(got, merge)))
             try:
-                await self.put(key, value, got.context, ttl=ttl, timeout_ms=left_ms)
+                await self._replace(key, value, got.context, ttl, left_ms, timeout_ms is None)
                 return value
             except ConditionNotMet as error:
-                pause_ms = pauses.next_ms(monotonic() * 1000)
+                pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                 if not pause_ms:
                     raise always_outrun(error) from None
             await asyncio.sleep(pause_ms / 1000)
+
+    async def _replace(
+        self, key: Key, value: Any, context: str, ttl: int | None, timeout_ms: float, patient: bool
+    ) -> None:
+        """The write of an update. If it is `patient` and timed out on a key that takes writes, it gets more time."""
+        try:
+            await self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
+        except OutcomeUnknown as error:
+            if not (patient and await self._has_changed(key, context)):
+                raise
+            await error.retry(max(timeout_ms, CONTENDED_REQUEST_MS))
+
+    async def _has_changed(self, key: Key, context: str) -> bool:
+        try:
+            return (await self.get(key)).context != context
+        except QuorateError:
+            return False
 
     async def expire(self, key: Key, seconds: int | None, timeout_ms: float | None = None) -> None:
         """Let what the key holds, of whatever type, expire in so many seconds; 0 or None: never.

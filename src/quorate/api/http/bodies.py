@@ -62,12 +62,12 @@ async def read_body(call: Call, bytes_max: int) -> bytes:
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
-async def read_document(call: Call, kind: type[Document]) -> Document:
+async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_DOCUMENT_BYTES_MAX) -> Document:
     """The request's body, a JSON document of the type `kind`; raises `Problem`."""
     content_type = call.request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if content_type != JSON_TYPE:
         raise Problem("unsupported-media-type", f"a JSON document is expected here; send Content-Type: {JSON_TYPE}")
-    body = await read_body(call, HTTP_DOCUMENT_BYTES_MAX)
+    body = await read_body(call, bytes_max)
     try:
         document = call.document = msgspec.json.decode(body, type=kind)
         return document

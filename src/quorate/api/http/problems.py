@@ -69,6 +69,8 @@ class ProblemDocument(msgspec.Struct, frozen=True, omit_defaults=True, rename={"
     """Of what the key holds, or of the delete if it was deleted: a put with this context replaces that."""
     siblings: list[SiblingDocument] = []
     """What the key holds, if the condition of a write is not met."""
+    unmet: list[int] = []
+    """The indexes of a transaction's conditions that do not hold."""
 
 
 class Problem(Exception):

@@ -16,6 +16,7 @@ from quorate.data.rights import Need, require
 NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
     **dict.fromkeys(("putValue", "deleteValue", "putCell", "deleteCell", "addToCell", "addToValue"), Need.WRITE),
+    "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
     "listBuckets": Need.NOTHING,  # It lists those that the user may read.
     **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
     **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),  # What it shows are calls again.

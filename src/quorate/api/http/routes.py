@@ -16,6 +16,7 @@ from quorate.api.http import (
     metrics,
     openapi,
     operator_actions,
+    transactions,
     values,
 )
 from quorate.api.http import parameters as p
@@ -144,6 +145,18 @@ CELLS = (
     ),
 )  # fmt: skip
 
+TRANSACTIONS = (
+    Route(
+        "POST", "/v1/buckets/{bucket}/transaction", "transact", "Write several keys atomically, if conditions hold.",
+        transactions.transact,
+        (Answer(204, "All conditions held, and all writes are done."),
+         _problem(412, "Nothing was written; `unmet` has the conditions that do not hold."), _TOO_LARGE, _NO_DOCUMENT,
+         _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET,), Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest),
+        "values",
+    ),
+)  # fmt: skip
+
 
 def _look(path: str, name: str, summary: str, handler: Handler, document: object, *parameters: p.Parameter) -> Route:
     """A call that shows a document."""
@@ -263,6 +276,7 @@ OPENAPI = (
 ROUTES: tuple[Route, ...] = (
     *VALUES,
     *CELLS,
+    *TRANSACTIONS,
     *BUCKETS,
     *CLUSTER,
     *OPERATORS,

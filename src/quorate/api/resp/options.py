@@ -23,6 +23,7 @@ CLOCK_MAX_MS: Final = 10**15
 
 TimeLimit = tuple[int, int, int | None]
 """(milliseconds, the client's clock when it sent the command, the age of a repeat or else None)"""
+_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
 NOT_SAID: Final = -1
 NO_LIMIT: Final = (0, NOT_SAID, None)
 
@@ -101,6 +102,20 @@ def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
     if len(names) < count:
         raise CallerError(f"{count} keys were announced, and there are {len(names)} arguments")
     return names
+
+
+def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[bytes]]]:
+    """(verb, key, further arguments) of each clause of KV.TRANSACT. Raises `CallerError`."""
+    clauses = []
+    at = 1
+    while at < len(arguments):
+        verb = arguments[at].upper()
+        end = at + _CLAUSE_LENGTHS.get(verb, len(arguments))
+        if end > len(arguments):
+            raise CallerError("the clauses are: IF key context, PUT key value content-type ttl, DEL key")
+        clauses.append((verb, arguments[at + 1], arguments[at + 2 : end]))
+        at = end
+    return clauses
 
 
 def _unknown(name: bytes, known: Mapping[bytes, Convert]) -> str:

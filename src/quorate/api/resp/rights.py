@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command
 from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
-from quorate.api.resp.options import SCAN_OPTIONS, parse_options
+from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
 from quorate.core.errors import CallerError, Forbidden
 from quorate.core.keyspace import split_name
@@ -37,7 +37,7 @@ ARGUMENTS_SHOWN: Final = 8
 
 Buckets = tuple[Need, list[bytes]]
 """To READ or to WRITE all of these."""
-NeedOf = Callable[[list[bytes]], Need | bytes | Buckets]
+NeedOf = Callable[[list[bytes]], Need | bytes | Buckets | list[Buckets]]
 """The need of a command with these arguments; bytes: the right to read this bucket."""
 
 
@@ -53,6 +53,14 @@ def _reading(kind: int) -> NeedOf:
 
 def _writing(arguments: list[bytes]) -> Buckets:
     return Need.WRITE, [bucket_of(CHANNEL, arguments[1])]
+
+
+def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
+    try:
+        clauses = transact_clauses(arguments)
+    except CallerError:
+        return Need.NOTHING  # The handler refuses it with the same error.
+    return [(Need.READ if verb == b"IF" else Need.WRITE, [split_name(name)[0]]) for verb, name, _ in clauses]
 
 
 def _scanning(arguments: list[bytes]) -> Need | bytes:
@@ -80,6 +88,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.buckets": Need.NOTHING,  # It lists those that the user may read.
     "kv.bucket": lambda arguments: arguments[1] if len(arguments) == 2 else Need.ACTION,
     "kv.defaults": lambda arguments: Need.NOTHING if len(arguments) == 1 else Need.ACTION,
+    "kv.transact": _transacting,
     "kv.keys": lambda arguments: arguments[1],
     # Of all buckets, they go by the rights of the user themselves.
     "scan": _scanning,
@@ -145,6 +154,8 @@ def _needs(command: Command, arguments: list[bytes]) -> list[Buckets]:
     found = need if isinstance(need, Need) else need(arguments)
     if isinstance(found, bytes):
         return [(Need.READ, [found])]
+    if isinstance(found, list):
+        return found
     return [(found, [])] if isinstance(found, Need) else [found]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.core.errors import ConditionNotMet
 from quorate.core.limits import (
     ATTEMPT_TIMEOUT_MIN_MS,
     CONTENTION_DELAY_MAX_MS,
@@ -16,6 +17,12 @@ from quorate.core.limits import (
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
 """An update that others were faster with begins again within this part of its time. Later, its write might not be
 answered in time, and its outcome would be unknown."""
+CONTENTION_PATIENCE_MS: Final = 60_000
+"""How long an update or a transaction without a time limit of its own goes on while other clients change its keys."""
+CONTENDED_REQUEST_MS: Final = 10_000
+"""For each of its requests. Repeating a request that only waits for a busy key would add to the load."""
+CONTENDED_PAUSE_MAX_MS: Final = 1_000
+_CONTENDED_PAUSE_ATTEMPTS_MAX: Final = 8
 
 
 class Pauses:
@@ -55,3 +62,81 @@ class Pauses:
 def contention_pauses(deadline_ms: float) -> Pauses:
     """Of a client that waits for others, which use the same key only for moments."""
     return Pauses(deadline_ms, CONTENTION_DELAY_MIN_MS, CONTENTION_DELAY_MAX_MS)
+
+
+class _Crowding:
+    """Scales pauses to the time that attempts take, which grows with the number of competitors."""
+
+    def __init__(self, now_ms: float) -> None:
+        self._began_ms = now_ms
+        self._conflicts = 0
+
+    def pause_ms(self, now_ms: float, least_ms: float) -> float:
+        longest_ms = (now_ms - self._began_ms) * min(self._conflicts, _CONTENDED_PAUSE_ATTEMPTS_MAX)
+        pause_ms = max(least_ms, min(longest_ms, CONTENDED_PAUSE_MAX_MS) * (now_ms % 1))
+        self._conflicts += 1
+        self._began_ms = now_ms + pause_ms
+        return pause_ms
+
+
+class UpdateTime:
+    """The time of an update. Unless the call has its own limit, that starts again whenever another client succeeds."""
+
+    def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
+        self._total_ms = total_ms
+        self._began_ms = now_ms
+        self._renews_until_ms = now_ms + CONTENTION_PATIENCE_MS if renews else now_ms
+        self._pauses = contention_pauses(now_ms + total_ms * UPDATE_ATTEMPTS_SHARE)
+        self._crowding = _Crowding(now_ms)
+        self._context: str | None = None
+
+    def left_ms(self, now_ms: float) -> float:
+        """The time limit of the next request."""
+        if self._context is not None and now_ms < self._renews_until_ms:
+            return max(self._total_ms, CONTENDED_REQUEST_MS)
+        return min(self._total_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._total_ms - now_ms))
+
+    def waited(self, waited_ms: float) -> None:
+        """Time in the client's own queue does not count."""
+        self._began_ms += waited_ms
+
+    def pause_ms(self, now_ms: float, context: str) -> float:
+        """How long to wait after a write was refused because the key has this context now. 0: give up."""
+        if context == self._context or now_ms >= self._renews_until_ms:
+            return self._pauses.next_ms(now_ms)
+        self._context, self._began_ms = context, now_ms
+        self._pauses.deadline_ms = now_ms + self._total_ms * UPDATE_ATTEMPTS_SHARE
+        return self._crowding.pause_ms(now_ms, self._pauses.next_ms(now_ms) or CONTENTION_DELAY_MIN_MS)
+
+
+class TransactionTime:
+    """The time of a transaction, with all its runs."""
+
+    def __init__(self, now_ms: float, timeout_ms: float | None) -> None:
+        self._ends_ms = None if timeout_ms is None else now_ms + timeout_ms
+        runs_ms = CONTENTION_PATIENCE_MS if timeout_ms is None else timeout_ms * UPDATE_ATTEMPTS_SHARE
+        self._pauses = contention_pauses(now_ms + runs_ms)
+        self._crowding = _Crowding(now_ms)
+        self._conflicts = 0
+
+    def request_ms(self, now_ms: float) -> float:
+        """The time limit of the next request."""
+        if self._ends_ms is None:
+            return CONTENDED_REQUEST_MS
+        return max(ATTEMPT_TIMEOUT_MIN_MS, self._ends_ms - now_ms)
+
+    def pause_ms(self, now_ms: float, writes: bool) -> float:
+        """How long to wait after a conflict. Raises `ConditionNotMet` if no time is left for another run.
+
+        Every other run of a writer starts immediately, from the values in the refusal, which gives it the best chance.
+        """
+        self._conflicts += 1
+        pause_ms = self._pauses.next_ms(now_ms)
+        if not pause_ms:
+            raise ConditionNotMet(
+                "the transaction was not done: other clients changed its keys before each commit. Repeat it, or allow "
+                "more time with timeout_ms"
+            )
+        if not writes or self._conflicts % 2:
+            return 0.0
+        return min(self._crowding.pause_ms(now_ms, pause_ms), self._pauses.deadline_ms - now_ms)

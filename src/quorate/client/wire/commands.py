@@ -23,7 +23,6 @@ from quorate.core.buckets import FOLLOW, TTL_S_MAX
 from quorate.core.errors import CallerError, PeerError
 from quorate.core.keyspace import canonical_name, check_bucket_name, check_key, check_tag, slot_of_name, split_name
 from quorate.core.limits import (
-    ATTEMPT_TIMEOUT_MIN_MS,
     CONTEXT_TOKEN_BYTES_MAX,
     LIST_PAGE_KEYS_MAX,
     REPLICAS_MAX,
@@ -328,11 +327,6 @@ def renew_operation_ids() -> None:
 
 
 os.register_at_fork(after_in_child=renew_operation_ids)
-
-
-def left_ms(total_ms: float, spent_s: float) -> float:
-    """The time limit of the second part of a call whose first part took `spent_s`."""
-    return max(ATTEMPT_TIMEOUT_MIN_MS, total_ms - spent_s * 1000)
 
 
 def update_restarts(attempts: object) -> int:

@@ -27,6 +27,7 @@ ON_BUCKETS: list[Words] = [
     *[(name, "payroll:news", "text") for name in ("PUBLISH", "SPUBLISH")],
     ("KV.BUCKET", "payroll"),
     ("KV.KEYS", "payroll"),
+    ("KV.TRANSACT", "DEL", "carts:k", "IF", "payroll:k", ""),
     ("KEYS", "payroll:*"),
     ("SCAN", 0, "MATCH", "payroll:*"),
 ]

@@ -29,12 +29,14 @@ from quorate.api.resp.commands import (
     sorted_ranges,
     sorted_sets,
     strings,
+    transact,
     transactions,
     users,
 )
 
 _MODULES = (
     kv,
+    transact,
     strings,
     counters,
     hashes,

@@ -1,0 +1,117 @@
+"""Transactions: conditions and writes on any keys of `conflicts=none` buckets, all or nothing."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from quorate.api.arguments import content_type
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call
+from quorate.api.http.conditions import refuse_conditions
+from quorate.api.http.documents import Name, Seconds
+from quorate.api.http.problems import Problem
+from quorate.api.http.rights import check_right
+from quorate.core.causality.context import decode_context
+from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import check_bucket_name, check_key
+from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
+from quorate.core.store import PutRequest
+from quorate.data.conditional_writes import Condition, write_if
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET
+from quorate.data.rights import Need
+
+
+class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A condition on one key. Give either `context` or `exists`."""
+
+    key: Name
+    bucket: Name | UnsetType = UNSET
+    """The default is the bucket in the path."""
+    context: str | UnsetType = UNSET
+    """The key has not changed since the response with this `Quorate-Context`."""
+    exists: bool | UnsetType = UNSET
+
+
+class WriteDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A write of one key. Give one of `value`, `value_base64` and `delete`."""
+
+    key: Name
+    bucket: Name | UnsetType = UNSET
+    """The default is the bucket in the path."""
+    value: str | UnsetType = UNSET
+    value_base64: bytes | UnsetType = UNSET
+    delete: bool = False
+    content_type: str = ""
+    ttl: Seconds | UnsetType = UNSET
+    """Seconds until the value expires; 0: never. The default is the bucket's."""
+
+
+class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """If all conditions hold, all writes are done, in order. Otherwise none is."""
+
+    conditions: Annotated[list[ConditionDocument], msgspec.Meta(max_length=ISOLATED_KEYS_MAX)] = []
+    writes: Annotated[list[WriteDocument], msgspec.Meta(max_length=ISOLATED_KEYS_MAX)] = []
+
+
+async def transact(call: Call) -> web.StreamResponse:
+    refuse_conditions(call)
+    document = await read_document(call, TransactionRequest, call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
+    conditions = [_condition(_key(call, one), one) for one in document.conditions]
+    writes = [_write(_key(call, one), one) for one in document.writes]
+    _check_rights(call, Need.READ, {condition.key[0] for condition in conditions})
+    _check_rights(call, Need.WRITE, {write.bucket for write in writes})
+    unmet = await call.perform(lambda session: write_if(session, conditions, writes))
+    if unmet:
+        detail = "nothing was written: `unmet` has the indexes of the conditions that do not hold"
+        raise Problem("condition-not-met", detail, outcome="not done", unmet=unmet)
+    return web.Response(status=204)
+
+
+def _check_rights(call: Call, need: Need, buckets: set[bytes]) -> None:
+    for bucket in sorted(buckets):
+        try:
+            check_right(need, call.account, {"bucket": bucket})
+        except Problem:
+            action = f"transaction {bucket.decode(errors='backslashreplace')}"
+            call.server.logins.audit.denied(call.account.name, call.connection.address, action)
+            raise
+
+
+def _key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
+    bucket = call.path["bucket"] if document.bucket is UNSET else _bytes_of(document.bucket)
+    key = _bytes_of(document.key)
+    check_bucket_name(bucket)
+    check_key(key)
+    return bucket, key
+
+
+def _bytes_of(name: Name) -> bytes:
+    return name.encode() if isinstance(name, str) else name.base64
+
+
+def _condition(key: Key, document: ConditionDocument) -> Condition:
+    if (document.context is UNSET) == (document.exists is UNSET):
+        raise CallerError("a condition has either `context` or `exists`")
+    if isinstance(document.context, str):
+        return Condition(key, IF_UNCHANGED, decode_context(document.context))
+    return Condition(key, IF_PRESENT if document.exists else IF_ABSENT)
+
+
+def _write(key: Key, document: WriteDocument) -> PutRequest:
+    given = (document.value, document.value_base64)
+    values = [value.encode() if isinstance(value, str) else value for value in given if value is not UNSET]
+    if len(values) + document.delete != 1:
+        raise CallerError("a write has one of `value`, `value_base64` and `delete`")
+    if document.delete:
+        if document.content_type or document.ttl is not UNSET:
+            raise CallerError("a delete has no `content_type` and no `ttl`")
+        return PutRequest(*key, delete=True)
+    kind = content_type(document.content_type.encode(), "content_type")
+    ttl_ms = BUCKET if document.ttl is UNSET else 1000 * document.ttl
+    return PutRequest(*key, values[0], kind, ttl_ms=ttl_ms)

@@ -1,0 +1,52 @@
+"""KV.TRANSACT: conditions and writes on any keys of `conflicts=none` buckets, all or nothing.
+
+    KV.TRANSACT [IF key context] [PUT key value content-type ttl] [DEL key] ...
+
+The clauses may repeat, in any order. `ttl` is in seconds; 0: never, -1: the bucket's. The reply is OK if no key has
+changed since its context. Otherwise nothing is written, and the reply has what KV.GET replies for each key with an
+`IF`, all from one moment. So a client that only reads needs no further attempt.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.arguments import content_type, integer
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, handler_of
+from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
+from quorate.api.resp.commands.kv import got
+from quorate.api.resp.options import transact_clauses
+from quorate.core.buckets import TTL_S_MAX
+from quorate.core.causality.context import decode_context
+from quorate.core.changes import IF_UNCHANGED
+from quorate.core.keyspace import split_name
+from quorate.core.store import PutRequest
+from quorate.data.conditional_writes import Condition, snapshot, write_if
+from quorate.data.lifetimes import BUCKET
+
+
+async def _transact(call: Call, arguments: list[bytes]) -> bytes:
+    conditions, writes = [], []
+    for verb, name, rest in transact_clauses(arguments):
+        key = split_name(name)
+        if verb == b"IF":
+            conditions.append(Condition(key, IF_UNCHANGED, decode_context(rest[0])))
+        elif verb == b"DEL":
+            writes.append(PutRequest(*key, delete=True))
+        else:
+            ttl = integer(rest[2], "ttl (seconds)", BUCKET, TTL_S_MAX)
+            writes.append(PutRequest(*key, rest[0], content_type(rest[1]), ttl_ms=1000 * ttl if ttl > 0 else ttl))
+    call.hold(sum(map(len, arguments)))
+    if not await write_if(call, conditions, writes):
+        return replies.OK
+    call.has_written = False  # Only other transactions of its batch can have.
+    keys = list(dict.fromkeys([condition.key for condition in conditions]))
+    found = await snapshot(call, keys)
+    return b"*%d\r\n%b" % (len(found), b"".join(map(got, found)))
+
+
+_SUMMARY: Final = "Write several keys atomically if others have not changed"
+COMMANDS = [
+    Command("kv.transact", handler_of(_transact), 3, ANY_NUMBER, _SUMMARY, (*WRITE, NOT_IN_TRANSACTIONS), group="kv")
+]

@@ -1,0 +1,112 @@
+"""Transactions of the asynchronous client.
+
+`synchronous_transactions` is generated from this module: run `make client` after a change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from time import monotonic
+from typing import Any, TypeVar
+
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.policy.pauses import TransactionTime
+from quorate.client.values import Codec, Got
+from quorate.client.wire import commands
+from quorate.client.wire.commands import Key
+from quorate.client.wire.transaction_log import Replies, TransactionLog
+from quorate.core.errors import Unavailable
+
+T = TypeVar("T")
+
+
+class Transaction:
+    """What the function of `Client.transaction` receives."""
+
+    def __init__(self, calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> None:
+        self._calls = calls
+        self._log = log
+        self._time = time
+
+    def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
+        """A `conflicts=none` bucket, as this transaction sees it."""
+        return TransactionBucket(self._calls, self._log, self._time, commands.bucket_of(name), codec)
+
+
+class TransactionBucket:
+    """Reads and writes inside a transaction. Other clients see the writes when the transaction commits."""
+
+    def __init__(
+        self, calls: AsyncCalls, log: TransactionLog, time: TransactionTime, name: bytes, codec: Codec | None
+    ) -> None:
+        self._calls = calls
+        self._log = log
+        self._time = time
+        self._name = name
+        self._codec = codec
+
+    async def get(self, key: Key, codec: Codec | None = None) -> Got:
+        """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
+        name, codec = commands.name_of(self._name, key), codec or self._codec
+        got = self._log.known(name, codec)
+        if got is not None:
+            return got
+        command = commands.get_command(self._name, key, None)
+        reply = await self._calls.execute(command, self._name, self._time.request_ms(monotonic() * 1000))
+        return self._log.read(name, reply, codec)
+
+    async def put(
+        self,
+        key: Key,
+        value: Any,
+        ttl: int | None = None,
+        content_type: str | None = None,
+        codec: Codec | None = None,
+    ) -> None:
+        """Replace what the key holds. The arguments are those of `Bucket.put`."""
+        self._log.put(commands.name_of(self._name, key), value, ttl, content_type, codec or self._codec)
+
+    async def delete(self, key: Key) -> None:
+        """Delete what the key holds, of whatever type."""
+        self._log.delete(commands.name_of(self._name, key))
+
+
+Function = Callable[[Transaction], Coroutine[Any, Any, T]]
+
+
+async def run_transaction(calls: AsyncCalls, function: Function[T], timeout_ms: float | None) -> T:
+    """See `Client.transaction`."""
+    time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
+    snapshot: Replies | None = None
+    while True:
+        log = TransactionLog(snapshot)
+        try:
+            result = await function(Transaction(calls, log, time))
+        except Unavailable:
+            log.close(failed=True)
+            raise
+        except Exception:
+            # The error may come from reads that never held together.
+            log.close(failed=True)
+            snapshot = await _commit(calls, log, time)
+            if snapshot is None:
+                raise
+        else:
+            log.close(failed=False)
+            snapshot = await _commit(calls, log, time)
+            if snapshot is None:
+                return result
+        pause_ms = time.pause_ms(monotonic() * 1000, log.writes)
+        if pause_ms:
+            snapshot = None
+            await asyncio.sleep(pause_ms / 1000)
+
+
+async def _commit(calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> Replies | None:
+    """None: it is done. After a conflict, what the keys hold now."""
+    commit = log.command()
+    if commit is None:
+        return None
+    reply = await calls.execute(*commit, time.request_ms(monotonic() * 1000))
+    return log.snapshot_in(reply) if isinstance(reply, list) else None

@@ -1,0 +1,76 @@
+"""A transaction that arrives in one request: conditions on some keys, and writes to others or the same.
+
+It serves HTTP's transactions and `KV.TRANSACT`, with which the Python clients commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.core.errors import CallerError
+from quorate.core.limits import ISOLATED_KEYS_MAX
+from quorate.core.operations import FOREIGN_CONTEXT
+from quorate.core.record import EMPTY_CONTEXT, Context
+from quorate.core.store import GetResult, PutRequest
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Session
+from quorate.data.transactions.runner import INTERLEAVED, atomically
+from quorate.data.typed_values import is_typed, typed_put
+
+
+class Condition(NamedTuple):
+    key: Key
+    kind: int
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`."""
+    context: Context = EMPTY_CONTEXT
+
+
+async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
+    """Do all writes, in order, if all conditions hold. Returns the indexes of the conditions that do not."""
+    keys = list(dict.fromkeys([one.key for one in conditions] + [(one.bucket, one.key) for one in writes]))
+    _check(session, keys)
+    for write in writes:
+        session.database.check_value(write.value)
+    puts = [typed_put(one, session.now_ms(), True) if is_typed(one.content_type) else one for one in writes]
+
+    async def body(inside: Session) -> list[int]:
+        unmet = [at for at, condition in enumerate(conditions) if not await _holds(inside, condition)]
+        for put in () if unmet else puts:
+            await inside.put(put)
+        return unmet
+
+    return await atomically(session, keys, body) if keys else []
+
+
+async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
+    """What the keys held at one moment, with contexts that later conditions can use."""
+
+    async def body(inside: Session) -> list[GetResult]:
+        for key in keys:
+            await inside.get(key)
+        return [_stored(inside, key) for key in keys]
+
+    return await atomically(session, keys, body)
+
+
+def _check(session: Session, keys: Sequence[Key]) -> None:
+    if len(keys) > ISOLATED_KEYS_MAX:
+        raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
+    require_no_conflicts(session.store, keys, "transactions need", INTERLEAVED)
+
+
+async def _holds(inside: Session, condition: Condition) -> bool:
+    found = await inside.get(condition.key)
+    if condition.kind != IF_UNCHANGED:
+        return found.found == (condition.kind == IF_PRESENT)
+    if condition.context.key_hash not in (0, _stored(inside, condition.key).context.key_hash):
+        raise CallerError(FOREIGN_CONTEXT)
+    return found.context.clock == condition.context.clock
+
+
+def _stored(inside: Session, key: Key) -> GetResult:
+    """The key before any transaction of the batch. What those write has no valid context until it is committed."""
+    assert inside.workspace is not None, "a transaction has a workspace"
+    return inside.workspace.reads[key]

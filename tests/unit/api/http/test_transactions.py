@@ -1,0 +1,100 @@
+"""`POST /v1/buckets/{bucket}/transaction`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
+from tests.unit.api.http.test_rights import basic
+from tests.unit.http_session import KEY, Session, run
+from tests.unit.user_examples import user
+
+PATH = "/v1/buckets/carts/transaction"
+NEW = "/v1/buckets/carts/keys/new"
+WRITE = {"key": "new", "value": "tea"}
+
+
+def without_conflicts(http: Session) -> None:
+    for bucket in (b"carts", b"stock"):
+        http.store.set_bucket(bucket, {"conflicts": "none"}, lambda _: None)
+
+
+def test_all_writes_are_done_only_if_all_conditions_hold() -> None:
+    async def story(http: Session) -> None:
+        without_conflicts(http)
+        context = (await http.put()).headers["Quorate-Context"]
+        key = KEY.rpartition("/")[2]
+        conditions = [{"key": key, "context": context}, {"key": "new", "exists": False}, {"key": key, "exists": True}]
+        binary = {"bucket": "stock", "key": {"base64": "/w=="}, "value_base64": "/g==", "content_type": "image/png"}
+        writes = [WRITE, {"key": key, "delete": True}, binary]
+        refused = await http.post(PATH, {"conditions": [*conditions, {"key": "x", "exists": True}], "writes": writes})
+        assert (refused.status, refused.json()["unmet"], refused.json()["outcome"]) == (412, [3], "not done")
+        assert ((await http.get()).status, (await http.get(NEW)).status) == (200, 404)
+        assert (await http.post(PATH, {"conditions": conditions, "writes": writes})).status == 204
+        image = await http.get("/v1/buckets/stock/keys/%FF")
+        assert (image.body, image.headers["Content-Type"]) == (b"\xfe", "image/png")
+        assert ((await http.get()).status, (await http.get(NEW)).body) == (404, b"tea")
+        assert (await http.post(PATH, {"conditions": conditions})).json()["unmet"] == [0, 1, 2]
+
+    run(story)
+
+
+@pytest.mark.parametrize(
+    ("field", "entry"),
+    [
+        ("conditions", {"key": "k"}),
+        ("conditions", {"key": "k", "exists": True, "context": ""}),
+        ("conditions", {"key": "k", "context": "nonsense"}),
+        ("conditions", {"key": "k", "bucket": "always", "exists": False}),
+        ("writes", {"key": "k", "bucket": "always", "value": ""}),
+        ("writes", {"key": "k", "bucket": "a:b", "value": ""}),
+        ("writes", {"key": "k"}),
+        ("writes", {"key": "k" * 5_000, "value": ""}),
+        ("writes", {"key": "k", "value": "", "delete": True}),
+        ("writes", {"key": "k", "delete": True, "ttl": 1}),
+        ("writes", {"key": "k", "value": "", "ttl": -1}),
+        ("writes", {"key": "k", "value": "", "content_type": "a\nb"}),
+        ("writes", {"key": "k", "value": "7", "content_type": "application/vnd.quorate.set+json"}),
+        ("writes", {"key": "k", "value": "", "if": "absent"}),
+    ],
+)
+def test_bad_input_writes_nothing(field: str, entry: dict[str, Any]) -> None:
+    async def story(http: Session) -> None:
+        without_conflicts(http)
+        document: dict[str, list[Any]] = {"conditions": [], "writes": [WRITE]}
+        document[field].append(entry)
+        assert (await http.post(PATH, document)).status == 400
+        assert (await http.get(NEW)).status == 404
+
+    run(story)
+
+
+def test_too_many_bytes_are_refused() -> None:
+    async def story(http: Session) -> None:
+        without_conflicts(http)
+        for size, status in ((1_001, 400), (1_001 + HTTP_DOCUMENT_BYTES_MAX, 413)):
+            assert (await http.post(PATH, {"writes": [WRITE, {"key": "k", "value": "x" * size}]})).status == status
+
+    run(story, value_bytes_max=1_000)
+
+
+@pytest.mark.parametrize(
+    ("document", "status"),
+    [
+        ({"conditions": [{"bucket": "stock", "key": "k", "exists": False}], "writes": [WRITE]}, 204),
+        ({"conditions": [{"bucket": "payroll", "key": "k", "exists": False}], "writes": [WRITE]}, 403),
+        ({"writes": [WRITE, {"bucket": "stock", "key": "k", "delete": True}]}, 403),
+    ],
+)
+def test_conditions_need_the_right_to_read_and_writes_the_right_to_write(document: Any, status: int) -> None:
+    async def story(http: Session) -> None:
+        without_conflicts(http)
+        http.server.logins.renew({"shop": user(read=("stock",), write=("carts",))})
+        headers = {"Authorization": basic("shop"), "Content-Type": "application/json"}
+        assert (await http.ask("POST", PATH, json.dumps(document), headers)).status == status
+        assert (await http.get(NEW, Authorization="Bearer sesame")).status == (200 if status == 204 else 404)
+
+    run(story, password="sesame")
