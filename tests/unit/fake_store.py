@@ -349,6 +349,10 @@ class FakeStore:
 
         self._answer(("force", *lost), reply, work)
 
+    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
+        cost = {"warnings": ["all data is lost in bucket 'b'"], "losses": [{"bucket": "b", "loses": "all"}]}
+        self._answer(("preview_force", *lost), reply, lambda: Admin(cost))
+
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer(("transfers",), reply, self._transfers)
 

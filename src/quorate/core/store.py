@@ -392,6 +392,10 @@ class ClusterAdmin(Protocol):
         """
         ...
 
+    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
+        """What `force` would cost, as `warnings` and `losses`. It changes nothing, and needs no other member."""
+        ...
+
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
         """The change of membership that is under way: a `TransfersDocument`."""
         ...

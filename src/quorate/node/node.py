@@ -272,6 +272,9 @@ class Node:
     def force(self, lost: list[str], reply: Callable[[Admin | Failure], None], even_if_running: bool = False) -> None:
         self.ring_service.reconfiguration.force(lost, reply, even_if_running)
 
+    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
+        self.ring_service.reconfiguration.preview_force(lost, reply)
+
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
         self.ring_service.reconfiguration.transfers(reply)
 

@@ -71,7 +71,7 @@ class Cluster:
         if index in self.dead:
             return b""
         replies = {b"KV.PLAN": self.plan, b"KV.COMMIT": self.commit, b"KV.TRANSFERS": self.tell, b"KV.ABORT": self.tell}
-        replies |= {b"KV.MEMBERS": self.members, b"KV.FORCE": self.tell, b"KV.RING": self.ring}
+        replies |= {b"KV.MEMBERS": self.members, b"KV.FORCE": self.force, b"KV.RING": self.ring}
         return replies[command[0]](command)
 
     def plan(self, command: list[bytes]) -> bytes:
@@ -91,6 +91,9 @@ class Cluster:
         self.transfers = list(self.after_commit)
         self.names = self.names_after
         return bulk(self.transfers[0])
+
+    def force(self, command: list[bytes]) -> bytes:
+        return bulk({"warnings": ["bucket 'b' is lost"]}) if command[-1] == b"PREVIEW" else self.tell(command)
 
     def tell(self, command: list[bytes]) -> bytes:
         return bulk(self.transfers.pop(0) if len(self.transfers) > 1 else self.transfers[0])
@@ -425,7 +428,8 @@ def test_force_wants_a_word_that_is_not_typed_by_habit(
     out, err = capfd.readouterr()
     assert "THIS CAN LOSE ACKNOWLEDGED WRITES" in err
     assert "The cluster continues without n2, n3, on n1." in err
-    assert cluster.sent(b"KV.FORCE") == ([] if code else [[b"KV.FORCE", b'["n2", "n3"]']])
+    assert "bucket 'b' is lost" in err
+    assert cluster.sent(b"KV.FORCE")[1:] == ([] if code else [[b"KV.FORCE", b'["n2", "n3"]']])
     assert ("forced" in out) == (code == 0)
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.core.buckets import TTL_S_MAX, BucketProperties, Conflicts, Durability
 from quorate.core.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX, REGIONS_MAX, REPLICAS_MAX
+from quorate.core.ring.losses import Loss
 
 NAME_LENGTH_MAX = 256
 """Of a name or an id by which a member is called."""
@@ -149,6 +150,8 @@ class IntentDocument(msgspec.Struct, frozen=True):
     kind: str
     ring_version: int
     warnings: list[str]
+    losses: list[Loss] | msgspec.UnsetType = msgspec.UNSET
+    """Of a force: the buckets that would lose data."""
 
 
 class HealthDocument(msgspec.Struct, frozen=True):

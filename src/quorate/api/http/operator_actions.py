@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from aiohttp import web
-from msgspec import UNSET
+from msgspec import UNSET, convert, structs
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import read_document
@@ -30,6 +30,7 @@ from quorate.api.http.documents import (
 from quorate.api.http.problems import Problem
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
+from quorate.core.ring.losses import Loss
 from quorate.core.ring.workers import called
 from quorate.core.store import Admin, Failure, MembershipChange
 
@@ -112,7 +113,9 @@ async def force(call: Call) -> web.StreamResponse:
     even_if_running = request.even_if_running
     intent = _intent(call, "force", [*lost, str(even_if_running)], warnings)
     if request.commit is None:
-        return json_answer(intent)
+        cost = (await ask(call.store.preview_force, lost, refused=_REFUSED)).document
+        losses = convert(cost["losses"], list[Loss])
+        return json_answer(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
     _check_commit(request.commit, intent)
 
     def begin(reply: Callable[[Admin | Failure], None]) -> None:

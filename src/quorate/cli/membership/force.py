@@ -46,7 +46,8 @@ def force_command(
     - Too few nodes would remain for a bucket's n, and you have no new node.
 
     It gives up the writes that only the lost nodes have, and any change of members or buckets in progress. The
-    remaining replicas then repair each other. The command is refused if a lost node still answers.
+    remaining replicas then repair each other. The prompt names the buckets that may lose data. The command is refused
+    if a lost node still answers.
     """
     check_answerable(yes, as_json)
     with ClusterLink(node, password) as link:
@@ -54,7 +55,7 @@ def force_command(
         ring = link.ask("KV.RING")
         staying = _staying(members, lost)
         if not yes:
-            _ask(ring["cluster_id"], lost, staying)
+            _ask(ring["cluster_id"], lost, staying, _preview(link, lost))
         insisting = ("RUNNING",) if even_if_running else ()
         document = link.ask("KV.FORCE", json.dumps(list(lost)), *insisting, write=True)
     if as_json:
@@ -82,7 +83,18 @@ def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
     return staying
 
 
-def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str]) -> None:
+def _preview(link: ClusterLink, lost: tuple[str, ...]) -> list[str]:
+    """The warnings that the force would give. Raises `CallerError` if it is not possible."""
+    try:
+        warnings: list[str] = link.ask("KV.FORCE", json.dumps(list(lost)), "PREVIEW")["warnings"]
+    except CallerError as error:
+        if "takes RUNNING" not in str(error):
+            raise
+        return ["this node runs an older version, which cannot name the buckets that lose data"]
+    return warnings
+
+
+def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: list[str]) -> None:
     click.secho("THIS CAN LOSE ACKNOWLEDGED WRITES.", fg="red", bold=True, err=True)
     click.echo(
         f"The cluster continues without {', '.join(lost)}, on {', '.join(staying)}.\n"
@@ -92,6 +104,8 @@ def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str]) -> None:
         "- If `quorate replace NODE --by NEW --stopped` or `quorate leave NODE --stopped` works, use that instead.",
         err=True,
     )
+    for warning in warnings:
+        click.echo(f"{click.style('warning:', fg='yellow', bold=True)} {warning}", err=True)
     typed = click.prompt(
         f"Type '{WORD}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to continue",
         default="",

@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.buckets import DEFAULTS, BucketProperties
+from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacements
 from quorate.core.ring.metadata import ClusterMetadata
@@ -54,9 +54,24 @@ def loss_warnings(found: Sequence[Loss]) -> list[str]:
     """A sentence for each extent of loss, with the names of all its buckets."""
     names: dict[Extent, list[str]] = {}
     for loss in found:
-        name = "buckets with the defaults" if loss.bucket is None else f"bucket '{loss.bucket}'"
-        names.setdefault(loss.loses, []).append(name)
+        names.setdefault(loss.loses, []).append(_named(loss.bucket))
     return [sentence.format(", ".join(names[extent])) for extent, sentence in _SENTENCES.items() if extent in names]
+
+
+def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
+    """A sentence for each bucket that loses the last of the regions to which it is confined."""
+    had, has = ({member.region for member in side.members} for side in (before, after))
+    return [
+        f"{_named(None if name == DEFAULTS else name.decode(errors='backslashreplace'))}: no node remains in"
+        f" regions={properties.regions}, so new writes will be stored in other regions. If that is not allowed, stop"
+        " the clients until you have rebuilt the region"
+        for name, properties in buckets.all_properties().items()
+        if had.intersection(properties.region_names) and has.isdisjoint(properties.region_names)
+    ]
+
+
+def _named(bucket: str | None) -> str:
+    return "buckets with the defaults" if bucket is None else f"bucket '{bucket}'"
 
 
 def _extent(

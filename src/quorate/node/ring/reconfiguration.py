@@ -19,7 +19,7 @@ from quorate.core.errors import CallerError
 from quorate.core.messages import StatusRequest
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import scheme_of
-from quorate.core.ring.losses import Loss, loss_warnings, losses
+from quorate.core.ring.losses import displacement_warnings, loss_warnings, losses
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.plan import Plan, plan_join, plan_leave, plan_relocate, plan_rename, plan_replace, plan_weight
 from quorate.core.ring.region_changes import check_kept, check_unnamed, consequences, members_in
@@ -136,32 +136,21 @@ class Reconfiguration:
     def force(self, lost: list[str], reply: Reply, even_if_running: bool) -> None:
         """See `core.store.Store.force`."""
         try:
-            numbers = [number for name in lost for number in self._members_called(name)]
-            if self._ports.number in numbers:
-                raise CallerError("this node is named as lost. Run the command on another node, with --node")
-            if not numbers:
-                raise CallerError("name the members that are lost for good")
+            numbers = self._lost_members(lost)
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
 
-        warnings: list[str] = []
-        at_risk: list[Loss] = []
+        cost: dict[str, Any] = {}
 
         def make(present: ClusterMetadata) -> ClusterMetadata:
-            after, warnings[:] = forced(present, numbers)
-            assert after.ring.transition is not None, "a force begins a plan"
-            at_risk[:] = losses(after, after.ring.transition.before, after.ring.stopped)
-            warnings.extend(loss_warnings(at_risk))
-            for risk in refused_for_good(after):
-                bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
-                warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
+            after, found = _forced_with_cost(present, numbers)
+            cost.update(found)
             return after
 
         def answer(result: Admin | Failure) -> None:
-            if isinstance(result, Admin) and warnings:
-                result.document["warnings"] = warnings
-                result.document["losses"] = msgspec.to_builtins(at_risk)
+            if isinstance(result, Admin) and cost.get("warnings"):
+                result.document.update(cost)
             reply(result)
 
         def go_on() -> None:
@@ -171,6 +160,24 @@ class Reconfiguration:
             go_on()
         else:
             self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
+
+    def preview_force(self, lost: list[str], reply: Reply) -> None:
+        """See `core.store.Store.preview_force`."""
+        try:
+            _, cost = _forced_with_cost(self._view.metadata, self._lost_members(lost))
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+        else:
+            reply(Admin(cost))
+
+    def _lost_members(self, lost: list[str]) -> list[int]:
+        """The numbers of the members that a force names. Raises `CallerError`."""
+        numbers = [number for name in lost for number in self._members_called(name)]
+        if self._ports.number in numbers:
+            raise CallerError("this node is named as lost. Run the command on another node, with --node")
+        if not numbers:
+            raise CallerError("name the members that are lost for good")
+        return numbers
 
     def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
         """Call `go_on` if none of these members answers any node that can be reached."""
@@ -474,6 +481,19 @@ class Reconfiguration:
             "software": facts.software if facts is not None else None,
             "wire_version": facts.wire_version if facts is not None else None,
         }
+
+
+def _forced_with_cost(present: ClusterMetadata, lost: list[int]) -> tuple[ClusterMetadata, dict[str, Any]]:
+    """(the metadata after a force, its `warnings` and `losses`). Raises `CallerError`."""
+    after, warnings = forced(present, lost)
+    assert after.ring.transition is not None, "a force begins a plan"
+    at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
+    warnings += loss_warnings(at_risk)
+    warnings += displacement_warnings(after.buckets, after.ring.transition.before, after.ring.transition.after)
+    for risk in refused_for_good(after):
+        bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
+        warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
+    return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
 
 
 def _tellable(members: Iterable[Member]) -> list[dict[str, str]]:

@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 
 from quorate.core.buckets import DEFAULTS
+from quorate.core.cells import COUNTER
+from quorate.core.changes import ADD, Change
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import split_storage_key
 from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutResult
+from quorate.core.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutRequest, PutResult
 from quorate.node.options import NodeOptions
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
@@ -198,7 +200,13 @@ def test_force_names_every_bucket_that_loses_anything() -> None:
     }.items():
         set_bucket(cluster, name, **changes)
         cluster.until_steady()
+    lose(cluster, EU)
+    version = cluster.ring_now().version
+    preview = cluster.call(lambda reply: cluster.nodes[2].preview_force([f"n{one}" for one in EU], reply)).document
+    assert cluster.ring_now().version == version
+    assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2
     document = force(cluster, 2, EU)
+    assert preview.items() <= document.items()
     assert losses(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
 
 
@@ -298,3 +306,35 @@ def test_raising_the_level_keeps_the_deciding_region_and_brings_copies() -> None
     check(cluster, b"first")
     cluster.run_until(lambda: same_everywhere(cluster), "repair makes the copies", 300_000, step_ms=1_000)
     assert set(cluster.nodes[2].view.bucket(b"b").placements[0].replicas) == set(EU)
+
+
+@pytest.mark.parametrize("named", ["", "us", "us,ap"])
+@pytest.mark.parametrize("late", [EU[0], US[0]])
+def test_no_increment_is_lost_while_members_adopt_the_raised_level(named: str, late: int) -> None:
+    cluster = started(named=named, level=1, anti_entropy=True, partitions=4)
+    outcomes: list[PutResult | Failure] = []
+
+    def increment(node: int) -> None:
+        def done(result: PutResult | Failure) -> None:
+            outcomes.append(result)
+            if cluster.world.now_ms < ends_ms:
+                cluster.world.at(20, lambda: increment(node))
+
+        cluster.nodes[node].put(PutRequest(b"b", b"n", changes=(Change(ADD, COUNTER, 1),)), done)
+
+    ends_ms = cluster.world.now_ms + 1_500
+    deciders = [set(one.replicas) for one in cluster.nodes[3].view.bucket(b"b").placements]
+    for node in (1, 2, 3, 4):
+        increment(node)
+    cluster.delay_ms[late] = 60
+    assert isinstance(cluster.call(cluster.nodes[3].raise_feature_level), Admin)
+    cluster.world.run(4_000)
+    assert [set(one.replicas) for one in cluster.nodes[3].view.bucket(b"b").placements] == deciders
+    counted = [one.outcomes for one in outcomes if isinstance(one, PutResult)]
+    unknown = sum(isinstance(one, Failure) and one.kind == "unknown" for one in outcomes)
+    assert len(set(counted)) == len(counted) > 10
+    if not named:
+        cluster.run_until(lambda: same_everywhere(cluster), "repair makes the copies", 300_000, step_ms=1_000)
+        force(cluster, 2, EU)
+        check(cluster, b"first")
+    assert len(counted) <= int(cluster.values(2, b"n")[0]) <= len(counted) + unknown

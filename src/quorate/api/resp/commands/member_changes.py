@@ -50,15 +50,22 @@ def kv_abort(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.FORCE ["n1", "n2"] [RUNNING]`: go on without these, which are lost for good; RUNNING: even if they answer."""
+    """`KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW]`: continue without these members, which are lost for good.
+
+    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost.
+    """
     lost: list[str] = _decoded(_decode_names, arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:
         raise CallerError("KV.FORCE has to be told which members are lost")
     for name in lost:
         _check_name(name, "a lost member")
-    if len(arguments) > 2 and arguments[2].upper() != b"RUNNING":
-        raise CallerError("after the lost members KV.FORCE takes RUNNING, or nothing")
-    connection.store.force(lost, connection.pending_reply().tell, len(arguments) > 2)
+    option = arguments[2].upper() if len(arguments) > 2 else None
+    if option == b"PREVIEW":
+        connection.store.preview_force(lost, connection.pending_reply().tell)
+    elif option in (None, b"RUNNING"):
+        connection.store.force(lost, connection.pending_reply().tell, option is not None)
+    else:
+        raise CallerError("after the lost members KV.FORCE takes RUNNING, PREVIEW or nothing")
 
 
 def kv_transfers(connection: RespConnection, arguments: list[bytes]) -> None:
