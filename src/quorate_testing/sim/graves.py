@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.core.causality.dotted_version_vectors import winner
+from quorate.core.causality.dotted_version_vectors import live_siblings, winner
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
@@ -98,6 +98,7 @@ class Graves:
         alive = any(not 0 < dead_since_ms(sibling) <= horizon_ms for sibling in gone)
         if alive and winner(old.siblings).dot in kept and self.last_write_wins(key):
             return  # Resolved, here or where less was known: the bucket had kept siblings, or a fallback merged hints.
+        is_settled = new is not None and self.last_write_wins(key) and _is_settled(old, new)
         buried = self.siblings.setdefault(key, {})
         known = [one for one in gone if 0 < dead_since_ms(one) <= horizon_ms]
         known += new.siblings if new is not None else []
@@ -107,6 +108,9 @@ class Graves:
             since_ms = dead_since_ms(sibling)
             if (since_ms == 0 or since_ms > horizon_ms) and sibling.operation not in ended:
                 if replaced and covers(replaced, sibling.dot):
+                    continue
+                if is_settled:
+                    buried[sibling.dot] = sibling
                     continue
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
                 self.violations.append(Violation("G", f"n{member} dropped {sibling} of {key!r}, {early}"))
@@ -191,3 +195,10 @@ class Graves:
     def excuses(self, key: bytes, dot: Dot, until_us: int) -> bool:
         """Had a record that knew `dot` been removed by then, so that a read need not know it?"""
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
+
+
+def _is_settled(old: Record, new: Record) -> bool:
+    """True if a value stays, and all that is gone is deleted, hidden or expiring: `conflicts` changes."""
+    kept = {sibling.dot for sibling in new.siblings}
+    shown = [sibling for sibling in live_siblings(old, 0) if not sibling.expiry_ms]
+    return bool(live_siblings(new, 0)) and all(sibling.dot in kept for sibling in shown)

@@ -185,7 +185,7 @@ class Rings:
         keeps_one: dict[tuple[int, int], bool] = {}
         for time_us, number, value in self._left + gone_by:
             if value.position not in keeps_one:
-                table = of_value(value).buckets
+                table = of_value(value).read_table()
                 keeps_one[value.position] = table.properties(bucket).conflicts == "lww"
             if keeps_one[value.position] and number in members:
                 found.append(time_us)
