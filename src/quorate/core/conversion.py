@@ -22,10 +22,13 @@ bucket); writing the surviving value again (that event could outlive a concurren
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from quorate.core.buckets import Conflicts
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, winner
 from quorate.core.generations import generation_of
-from quorate.core.record import Record
+from quorate.core.limits import ENDED_MAX
+from quorate.core.record import Record, Sibling
 
 
 def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
@@ -43,4 +46,16 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
         return record
     # An expired string may be what ends an earlier generation of the cells.
     kept = [sibling for sibling in record.siblings if sibling in live or sibling.time < found.since]
-    return Record(record.clock, kept, record.cells)
+    heir = _inheriting(live, [sibling for sibling in record.siblings if sibling not in kept])
+    return Record(record.clock, [heir if sibling.dot == heir.dot else sibling for sibling in kept], record.cells)
+
+
+def _inheriting(live: list[Sibling], dropped: list[Sibling]) -> Sibling:
+    """The latest of `live`, with the operation ids of `dropped`: another attempt at such a write may still arrive.
+
+    Its own ids stay in front, so that this form of the sibling wins when it is merged with the earlier one.
+    """
+    heir, standing = live[-1], {0, *[sibling.operation for sibling in live]}
+    inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation)]
+    ended = dict.fromkeys([*heir.ended, *[one for one in inherited if one not in standing]])
+    return replace(heir, ended=tuple(ended)[:ENDED_MAX])

@@ -30,6 +30,8 @@ class Buckets(Cluster):
         if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
             found = self.told.pop(0) if len(self.told) > 1 else self.told[0]
             return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else bulk(found)
+        if command[0] == b"KV.KEYS":
+            return b"*2\r\n$0\r\n\r\n" + (b"*0\r\n" if command[1] == b"empty" else b"*1\r\n$1\r\nk\r\n")
         return super().answer(index, command)
 
 
@@ -61,6 +63,27 @@ def test_what_happens_to_siblings_is_said(
 ) -> None:
     assert call(cluster, "set", "carts", f"conflicts={value}") == 0
     assert text in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "answers", "changes"),
+    [
+        (["carts", "conflicts=lww"], ["n"], False),
+        (["--defaults", "conflicts=none"], ["n"], False),
+        (["carts", "conflicts=none"], ["y"], True),
+        (["carts", "conflicts=none", "--yes"], [], True),
+        (["empty", "conflicts=none"], [], True),
+    ],
+)
+def test_siblings_are_dropped_only_after_a_question(
+    arguments: list[str], answers: list[str], changes: bool, cluster: Buckets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    left = answers.copy()
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: left.pop())
+    assert (call(cluster, "set", *arguments) == 0) == changes
+    assert any(command[-1].startswith(b"conflicts=") for command in cluster.nodes[0].commands) == changes
+    assert not left
 
 
 def test_the_end_of_a_change_that_moves_data_is_waited_for(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 import pytest
 
 from quorate.core.buckets import BucketSettings, BucketTable
 from quorate.core.ports import Space
-from quorate.core.ring.coverage import uncovered_partitions
+from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.store import PutResult
 from quorate.server.backups.service import _Written
 from tests.unit.server.test_backup_parts import IDS, metadata
@@ -103,3 +105,14 @@ def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:
     of_us = known.buckets.changed(b"carts", {"regions": "us"})
     stored_there = msgspec.structs.replace(known, buckets=of_us)
     assert uncovered_partitions(stored_there, dict.fromkeys(eu, ()), regions=("eu",)) == PARTITIONS, "carts is in us"
+
+
+@pytest.mark.parametrize("bucket", [b"b", b""])
+def test_parts_from_before_and_after_a_bucket_left_conflicts_none_do_not_fit(bucket: bytes) -> None:
+    cluster = SmallCluster(3)
+    rings = []
+    for changes in ({"conflicts": "lww"}, {"conflicts": "none"}, {"ttl": "9"}, {"conflicts": "siblings"}):
+        cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes))
+        rings.append(cluster.nodes[1].view.metadata)
+    assert not straddles_conversion(rings[:3])
+    assert straddles_conversion(rings[2:])

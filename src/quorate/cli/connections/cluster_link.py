@@ -37,6 +37,10 @@ class ClusterLink:
         """The document that one node answers with, as `Link.document`; nothing is repeated."""
         return self._connected().document(*arguments, write=write)
 
+    def command(self, *arguments: bytes | str | int) -> Any:
+        """The reply of one node, as `Link.command`; nothing is repeated."""
+        return self._connected().command(*arguments)
+
     def question(self, *arguments: bytes | str | int, write: bool = False) -> Any:
         """The same of whichever known member answers; raises `Unavailable` if none does.
 

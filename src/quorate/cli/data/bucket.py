@@ -6,11 +6,13 @@ A new n, r or w takes effect after the nodes have moved the data. The command on
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any
 
 import click
 
+from quorate.cli.common.confirmation import yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
@@ -18,8 +20,8 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.descriptions import plan_text, quorum_text
 from quorate.cli.membership.transfers import watch_plan
 from quorate.cli.output.tables import show_document
-from quorate.core.buckets import ALL_REGIONS, EACH
-from quorate.core.errors import CallerError
+from quorate.core.buckets import ALL_REGIONS, EACH, FOLLOW
+from quorate.core.errors import CallerError, Unavailable
 from quorate.core.ring.succession import UNDER_WAY
 
 PLANS_MAX = 20
@@ -72,9 +74,10 @@ def show_command(bucket: str | None, defaults: bool, node: str, password: str | 
 @click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")
 @defaults_option
 @click.option("--no-wait", is_flag=True, help="Do not wait until data has moved for a new n, r, w or conflicts.")
+@yes_option
 @node_options
 def set_command(
-    arguments: tuple[str, ...], defaults: bool, no_wait: bool, node: str, password: str | None, as_json: bool
+    arguments: tuple[str, ...], defaults: bool, no_wait: bool, yes: bool, node: str, password: str | None, as_json: bool
 ) -> int:
     """Change properties of BUCKET, or with --defaults of all buckets that do not set them.
 
@@ -93,7 +96,7 @@ def set_command(
 
     A new n, r, w or conflicts takes effect once the replicas have the data, so no read misses an acknowledged write.
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
-    Changing conflicts of a bucket that holds data needs every member.
+    Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
     """
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:
@@ -103,6 +106,8 @@ def set_command(
         raise click.UsageError("name a bucket and what to change, such as: carts r=2")
     with ClusterLink(node, password) as link:
         asked = _about(bucket, defaults)
+        if not (yes or as_json) and sys.stdin.isatty():
+            _confirm_dropping_siblings(link, bucket, properties)
         document = changed(link, [*asked, *properties], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
@@ -121,6 +126,30 @@ def set_command(
     for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
         click.echo(note, err=True)
     return OK
+
+
+def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
+    """Ask if `properties` take a bucket that may hold data out of `conflicts=siblings`. Raises `Exit` on a no."""
+    wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
+    if wanted == FOLLOW and bucket is not None:
+        wanted = link.ask("KV.DEFAULTS")["conflicts"]
+    if wanted not in ("lww", "none") or link.ask(*_about(bucket, bucket is None))["conflicts"] != "siblings":
+        return
+    if bucket is not None and not _may_hold_keys(link, bucket):
+        return
+    where = "buckets that follow the defaults" if bucket is None else f"bucket '{bucket}'"
+    click.echo(f"In {where}, each key keeps only its latest sibling. The others are dropped for good.", err=True)
+    if not click.confirm("Continue?", err=True):
+        click.echo("nothing was changed", err=True)
+        raise click.exceptions.Exit(ERROR)
+
+
+def _may_hold_keys(link: ClusterLink, bucket: str) -> bool:
+    try:
+        cursor, keys = link.command("KV.KEYS", bucket_bytes(bucket), "LIMIT", 1)
+    except (CallerError, Unavailable):  # The user may lack the right to list it.
+        return True
+    return bool(cursor or keys)
 
 
 def _about(bucket: str | None, defaults: bool) -> list[bytes | str]:

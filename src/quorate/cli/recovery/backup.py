@@ -21,7 +21,7 @@ from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
 from quorate.core.backups import ID_FORMAT, KEEP_MAX
 from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
-from quorate.core.ring.coverage import uncovered_partitions
+from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.ring.region_changes import buckets_elsewhere
 from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
 
@@ -147,11 +147,15 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
     uncovered = partitions = 1
     elsewhere: list[str] = []
     if done:
-        metadata = max((decode_metadata(part["metadata"]) for part in done), key=lambda found: found.ring.version)
+        rings = [decode_metadata(part["metadata"]) for part in done]
+        metadata = max(rings, key=lambda found: found.ring.version)
         receiving = [part["number"] for part in done if part["receives_hints"]]
         copies = {part["number"]: part["unfilled"] for part in done}
         uncovered = uncovered_partitions(metadata, copies, receiving, () if region is None else (region,))
         partitions = metadata.ring.partitions
+        if straddles_conversion(rings):
+            click.echo("A bucket left conflicts=none while the nodes were copying, so the parts do not fit.", err=True)
+            uncovered = partitions
         if region is not None:
             elsewhere = buckets_elsewhere(metadata.ring, metadata.buckets, region)
     for part in parts.values():

@@ -30,6 +30,7 @@ from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacements
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.regions import members_by_region, region_of, regions_of
+from quorate.core.ring.succession import CONVERSION_LEVEL
 
 
 def uncovered_partitions(
@@ -77,3 +78,19 @@ def _uncovered(
 def _copies_that_stay(quorum: Quorum) -> int:
     """On how many nodes, at least, is an acknowledged write of a bucket with fallbacks?"""
     return max(1, min(quorum.w // 2 + 1, quorum.n - 1))
+
+
+def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
+    """True if a bucket left `conflicts=none` between the copies that were made under these rings.
+
+    A lost proposal in an earlier copy would then be merged with later writes, and could win.
+    """
+    newest = max(parts, key=lambda part: part.ring.version)
+    if newest.level < CONVERSION_LEVEL:
+        return False
+    after = newest.read_table()
+    return any(
+        before.properties(name).serialised and not after.properties(name).serialised
+        for before in [part.read_table() for part in parts if part.ring.version != newest.ring.version]
+        for name in [DEFAULTS, *before.buckets, *after.buckets]
+    )

@@ -5,8 +5,8 @@ Most properties hold with the next version of the ring. n, r and w of a bucket g
 there is. So the reply comes when the change is in force everywhere in reach; or after `PATIENCE_MS`, saying what the
 properties are to become.
 
-`conflicts` changes with the next version if the bucket is empty. Otherwise it takes a plan, which needs every member
-(`core.conversion`).
+A change of `conflicts` needs every member, and takes a plan (`core.conversion`). Where no plan can begin, at feature
+level 1 or beside another plan, an empty bucket changes with the next version.
 
 Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
 refused by the name of that plan.
@@ -138,21 +138,22 @@ class BucketChanges:
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
         while True:
             found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
-            plan_is_possible = not found.absent and self._view.metadata.level >= CONVERSION_LEVEL
-            if found.empty is not None or plan_is_possible or self._ports.clock.monotonic_ms() >= ends_ms:
+            suffices = found.empty is not None or self._view.metadata.level >= CONVERSION_LEVEL
+            if (suffices and not found.absent) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
             await pause(self._ports, ASK_TIMEOUT_MS)
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
         """Why `conflicts` cannot change now, with the way out."""
         present, table = self._view.metadata, self._converting_to(bucket, changes)
-        if table is None or _is_harmless(present, table, bucket, found):
+        if table is None:
             return None
         if present.level < CONVERSION_LEVEL and not found.empty:
             text = f"changing conflicts of a bucket that may hold data needs feature level {CONVERSION_LEVEL}"
             return Failure("caller", f"{text}. Upgrade all nodes, run `quorate level raise`, and repeat the command")
         if not found.absent:
             return None
+        # Even if the bucket looks empty: one member can hold a write with w=1, or a lost proposal.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
@@ -241,28 +242,14 @@ def _following(
         return with_buckets(present, table)
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
-    if _is_harmless(present, table, bucket, found):
-        direct = with_buckets(present, table)
-        # A change that takes a plan anyway leaves time for the first writes to arrive.
-        if direct.former is present.former or found.absent or present.level < CONVERSION_LEVEL:
-            return direct
+    # A plan is better for an empty bucket too: its first write may have arrived since the survey.
+    if found.empty and (present.level < CONVERSION_LEVEL or present.ring.transition is not None):
+        return with_buckets(present, table)
     return converting(present, table, bucket)
 
 
 def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
     return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
-
-
-def _is_harmless(present: ClusterMetadata, table: BucketTable, bucket: bytes, found: Survey) -> bool:
-    """True if `conflicts` can change without a conversion, because the bucket is empty.
-
-    Fewer than w absent members cannot have acknowledged a write alone. But one absent replica of a register can hold a
-    lost proposal, which only the ballot of a tombstone keeps from returning.
-    """
-    before = present.read_table()
-    names = list(before.all_properties()) if bucket == DEFAULTS else [bucket]
-    changed = [before.properties(name) for name in names if _converts(present, table, name)]
-    return bool(found.empty) and all(len(found.absent) < (1 if one.serialised else one.w) for one in changed)
 
 
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:

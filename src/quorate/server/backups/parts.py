@@ -27,7 +27,7 @@ from quorate.core.backups import ID_FORMAT
 from quorate.core.errors import CallerError, NewerFormat, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.limits import MIB
-from quorate.core.ring.coverage import uncovered_partitions
+from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.server.directory.json_files import read_as, reason
 
@@ -106,12 +106,19 @@ class Backup(msgspec.Struct):
         """Nodes without a usable part."""
         return [name for name in self.newest.members if name not in self.parts] if self.parts else []
 
+    @property
+    def straddles_conversion(self) -> bool:
+        """See `core.ring.coverage.straddles_conversion`."""
+        return bool(self.parts) and straddles_conversion([part.cluster() for part in self.parts.values()])
+
     def uncovered(self) -> tuple[int, int]:
         """(partitions of which acknowledged writes may be missing, all partitions); of a backup of one region, writes
         that were acknowledged there."""
         if not self.parts:
             return 1, 1
         metadata = self.newest.cluster()
+        if self.straddles_conversion:
+            return metadata.ring.partitions, metadata.ring.partitions
         copies = {part.number: part.unfilled for part in self.parts.values()}
         receiving = [part.number for part in self.parts.values() if part.receives_hints]
         regions = {member.region: True for member in metadata.ring.members if member.name in self.newest.members}

@@ -10,7 +10,7 @@ from quorate.core.buckets import BucketProperties
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
 from quorate.core.keyspace import storage_key
-from quorate.core.messages import Message, Write
+from quorate.core.messages import Message, ScanReply, Write
 from quorate.core.record_types import Ballot
 from quorate.core.registers import decode_register, joined
 from quorate.core.store import Admin, Failure, GetRequest, PutRequest, PutResult
@@ -81,14 +81,16 @@ class HeldWrites(SmallCluster):
 
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
 def test_a_write_that_was_under_way_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
-    cluster = HeldWrites(3)
+    cluster = HeldWrites(3, level=1)
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.held = held = []
     answers: list[Any] = []
+    cluster.nodes[second].set_bucket(b"b", {"conflicts": "none"}, lambda result: None)
+    while not any(sender == first and isinstance(message, ScanReply) for sender, _, message in cluster.sent):
+        cluster.world.run(1)  # Until it has reported that the bucket is empty.
     cluster.nodes[first].put(PutRequest(b"b", b"k", **change), answers.append)
-    cluster.world.run(5)
     cluster.muted = {first}
-    configure(cluster, second, conflicts="none")
+    cluster.world.run(100)
     request = PutRequest(b"b", b"k", b"new", condition=IF_ABSENT)
     result = cluster.call(lambda reply: cluster.nodes[second].coordinator.put(request, reply, 1_000))
     assert result.done
@@ -97,7 +99,7 @@ def test_a_write_that_was_under_way_is_not_acknowledged_if_another_was_decided_w
         cluster.transmit(*message)
     cluster.world.run(3_000)
     assert value(cluster, second) == [b"new"]
-    assert [answer.kind for answer in answers] == ["unknown"]
+    assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
 
 
 def test_a_second_round_that_comes_too_late_writes_nothing() -> None:

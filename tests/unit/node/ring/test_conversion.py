@@ -208,10 +208,8 @@ def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
     assert cluster.nodes[3].view.bucket(b"empty").serialised
 
 
-@pytest.mark.parametrize("level", [1, 2])
-def test_an_empty_bucket_changes_with_one_ring_version_although_a_member_is_down(level: int) -> None:
-    cluster = started(5, level=level)
-    cluster.kill(5)
+def test_an_empty_bucket_changes_with_one_ring_version_at_the_first_level() -> None:
+    cluster = started(5, level=1)
     for index in range(20):
         cluster.put(1, b"%d" % index, b"v", bucket=b"other")
     version = cluster.nodes[1].view.version
@@ -389,3 +387,77 @@ def check_in_every_mode(cluster: Cluster, rng: random.Random, bucket: bytes, wri
             writer.check(shown)
             writer.possible = {shown}
         assert cluster.shown(1, b"quiet") == b"new"
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_bucket_is_not_taken_for_empty_while_a_member_is_away(level: int) -> None:
+    cluster = started(level=level)
+    alone = cluster.preference_list(b"k")[0][2]
+    other = alone % 3 + 1
+    cluster.isolate(alone)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(alone, b"k", changes=add(100), w=1), PutResult)
+    assert isinstance(cluster.change(other, "none"), Failure)
+    cluster.heal(introduced=True)
+    cluster.world.run(2_000)
+    assert cluster.put(other, b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize("after_ms", range(0, 16, 2))
+def test_a_first_write_that_races_with_the_change_is_kept(after_ms: int) -> None:
+    cluster = started(5)
+    replicas, fallbacks = cluster.preference_list(b"k")
+    replies = cluster.begin_change(replicas[0], "none")
+    cluster.world.run(after_ms)
+    cluster.isolate(*fallbacks)
+    written = cluster.put(fallbacks[0], b"k", changes=add(100))
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    assert isinstance(cluster.put(replicas[0], b"k", changes=add(1)), PutResult)
+    cluster.heal(introduced=True)
+    cluster.until_steady()
+    cluster.world.run(3_000)
+    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+
+
+@pytest.mark.parametrize("regions", [{}, {"regions": "eu,us"}, {"regions": "us"}])
+@pytest.mark.parametrize("before", ["siblings", "lww"])
+def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regions: dict[str, str]) -> None:
+    cluster = started(9, before, regions=("eu", "us", "ap"), partitions=4)
+    cluster.isolate(3, 6, 9)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(3, b"early", b"v"), PutResult)
+    cluster.heal(introduced=True)
+    cluster.begin_change(1, "none", **regions)
+    written = [b"early"]
+    while cluster.mode(3) != "none":
+        key = b"k%d" % cluster.world.now_ms
+        if isinstance(cluster.put(3, key, b"v"), PutResult):
+            written.append(key)
+    for number in (3, 6, 9):
+        cluster.kill(number)
+    cluster.world.run(1_000)
+    assert {cluster.shown(1, key) for key in written} == {b"v"}
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) -> None:
+    cluster = started()
+    cluster.put(1, b"other", b"v")
+    cluster.isolate(3)
+    cluster.world.run(10)
+    empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
+    cluster.put(1, b"k", b"kept", empty)
+    cluster.world.run(10)
+    cluster.put(3, b"k", b"deleted", empty, w=1, operation=7)
+    cluster.world.run(10)
+    repeat = cluster.put(2, b"k", b"deleted", empty, operation=7, repeated=True)
+    cluster.delete(2, b"k", repeat.context)  # type: ignore[union-attr]
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    cluster.nodes[3].coordinator.filling.held_back[-1] = True  # Its walk comes last.
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(300)
+    cluster.nodes[3].coordinator.filling.held_back.clear()
+    cluster.until_steady()
+    assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
