@@ -171,6 +171,21 @@ SERIES: tuple[Series, ...] = (
     _counted("quorate_get_conflicts_total", "resp_get_conflict",
              "Redis GETs that found siblings and returned the newest.",
              "Growing: merge siblings with KV.GET, or set `conflicts=lww`."),
+    # Transactions
+    _counted("quorate_transaction_commits_total", "transaction_commits",
+             "Transactions, scripts and commands on lists or on several keys that this node has completed."),
+    _counted("quorate_transaction_retries_total", "transaction_retries",
+             "Attempts that were repeated, because another client wrote a key first or a node failed.",
+             "Near the number of commits: many clients write the same keys."),
+    _counted("quorate_transaction_aborts_total", "transaction_aborts",
+             "Transactions that failed, or did nothing because a watched key had changed."),
+    Series(
+        "quorate_open_intents", "gauge", "Keys on this node that an unfinished transaction holds.",
+        _one(lambda facts: facts.report.get("open_intents", 0)), (),
+        "Above 0 without load: a majority of some key's replicas is unreachable. See `quorate status`.",
+    ),
+    _counted("quorate_intents_recovered_total", "intents_recovered",
+             "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Hints
     Series(
         "quorate_hints", "gauge", "Hints on this node, by the replica that they are for.", _homes("hints"), ("home",),
