@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from functools import partial
+from functools import partial, reduce
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from quorate.core.buckets import DEFAULTS
+from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.conversion import settled
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
@@ -236,8 +237,20 @@ class Conversion:
         merged = await self._read(key, version)
         if merged is None or self._rank != rank:
             return False
-        body = self._settled(key, merged)
-        return body == merged or await self._write(key, body, version)
+        if self._settled(key, merged) == merged:
+            return True
+        # A sibling that looks expired here may have a longer lifetime on another replica.
+        whole = await self._with_other_copies(key, merged, version)
+        return whole is not None and self._rank == rank and await self._write(key, self._settled(key, whole), version)
+
+    async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
+        """`body` merged with the records of all other replicas; None if one cannot be read now."""
+        others = [member for member in self._view.placement_of(key).keepers if member != self._ports.number]
+        found = await answers(self._peers, others, lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        bodies = [reply.body for reply in found.values() if reply.body]
+        if len(bodies) < len(others):
+            return None
+        return encode_record(reduce(sync, map(decode_record, [body, *bodies])))
 
     async def _write(self, key: bytes, body: bytes, version: int) -> bool:
         """True if all replicas have merged `body`."""

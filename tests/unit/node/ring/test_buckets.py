@@ -51,7 +51,7 @@ def test_what_it_does_not_rest_on_changes_and_the_plan_goes_on(stage: Stage) -> 
     done = set_bucket(cluster, 3, b"other", ttl="7", conflicts="lww")
     assert isinstance(done, Admin) and done.document["ttl"] == 7
     cluster.check_all()
-    assert cluster.ring_now().version == 5
+    assert cluster.ring_now().version == (5 if stage == Stage.READ_OLD else 7), "after the plan, conflicts has its own"
     for number in cluster.running():
         assert cluster.nodes[number].bucket_properties(b"other").ttl == 7
 

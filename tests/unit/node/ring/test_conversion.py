@@ -16,7 +16,7 @@ from quorate.core.hints import unpack_hint
 from quorate.core.merged_records import merged_records
 from quorate.core.messages import HoldsAsk, Message
 from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetResult, PutRequest, PutResult, RestoredRecord
+from quorate.core.store import Admin, Failure, GetResult, LifetimeRequest, PutRequest, PutResult, RestoredRecord
 from tests.unit.membership_cluster import MembershipCluster
 
 MODES = ("siblings", "lww", "none")
@@ -461,3 +461,28 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) ->
     cluster.nodes[3].coordinator.filling.held_back.clear()
     cluster.until_steady()
     assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
+
+
+def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expired() -> None:
+    cluster = started()
+    empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
+    cluster.put(1, b"k", b"earlier", empty)
+    cluster.world.run(10)
+    cluster.put(1, b"k", b"later", empty, ttl_ms=500)
+    cluster.world.run(10)
+    cluster.isolate(1)
+    cluster.world.run(10)
+    cluster.call(lambda reply: cluster.nodes[2].change_lifetime(LifetimeRequest(b"b", b"k"), reply))
+    cluster.world.run(1_000)
+    assert cluster.shown(2, b"k") == b"later"
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    for number in (2, 3):
+        cluster.nodes[number].coordinator.filling.held_back[-1] = True  # Their walks come last.
+    cluster.begin_change(1, "lww")
+    cluster.world.run(300)
+    for number in (2, 3):
+        cluster.nodes[number].coordinator.filling.held_back.clear()
+    cluster.until_steady()
+    assert (cluster.mode(1), cluster.values(1, b"k")) == ("lww", [b"later"])
