@@ -277,6 +277,9 @@ class FakeStore:
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: self.data.buckets.properties(name) for name in self.data.buckets.buckets}
 
+    def transactions(self) -> None:
+        """Like a node at feature level 1."""
+
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return ((after and self.data.becoming) or self.data.buckets).properties(bucket)
 

@@ -6,6 +6,7 @@ storage that all nodes reach by the same path.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
+from quorate.cli.recovery.transaction_pause import transactions_paused
 from quorate.core.backups import ID_FORMAT, KEEP_MAX
 from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
 from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
@@ -82,31 +84,15 @@ def create_command(
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
     path = str(folder.absolute())
     with Link(node, password) as link:
-        members = link.document("KV.RING")["members"]
+        members = everyone = link.document("KV.RING")["members"]
     if region is not None:
         members = [member for member in members if member.get("region", "") == region]
         if not members:
             raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
-    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), NODES_AT_ONCE)) as pool:
-        found: dict[str, dict[str, Any]] = {}
-
-        def on_progress(name: str, document: dict[str, Any]) -> None:
-            found[name] = document
-            done, total = (
-                sum(each.get(field, 0) for each in found.values()) for field in ("done_bytes", "total_bytes")
-            )
-            writing = sum(each["state"] == "writing" for each in found.values())
-            show_bar(done / max(1, total), f"{size_text(done)}, {writing} nodes are writing")
-
-        options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
-        start = ["START", path, backup_id, *options]
-        parts = dict(
-            zip(
-                [member["name"] for member in members],
-                pool.map(lambda member: _part(member, password, start, on_progress), members),
-                strict=True,
-            )
-        )
+    options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
+    copied = threading.Event()
+    with transactions_paused(everyone, password, copied) as silent:
+        parts = _parts(members, password, ["START", path, backup_id, *options], silent, copied)
     document = {
         "id": backup_id,
         "folder": path,
@@ -119,6 +105,29 @@ def create_command(
     while time.monotonic() - began < 1:  # The next backup needs another id, and ids are whole seconds.
         pause()
     return _exit_code(document["complete"], document["covered"])
+
+
+def _parts(
+    members: list[dict[str, Any]], password: str | None, start: list[str], silent: set[str], copied: threading.Event
+) -> dict[str, dict[str, Any]]:
+    """Have all members but the `silent` write their parts. Sets `copied` when all have a copy of their store."""
+    found = {name: {"state": "failed", "reason": "the node did not answer"} for name in silent}
+    names = [member["name"] for member in members]
+    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), NODES_AT_ONCE)) as pool:
+
+        def on_progress(name: str, document: dict[str, Any]) -> None:
+            found[name] = document
+            all_answered = all(name in found for name in names)
+            known = list(found.values())
+            done, total = (sum(each.get(field, 0) for each in known) for field in ("done_bytes", "total_bytes"))
+            writing = [each for each in known if each["state"] == "writing"]
+            if all_answered and all(each.get("pinned") for each in writing):
+                copied.set()
+            show_bar(done / max(1, total), f"{size_text(done)}, {len(writing)} nodes are writing")
+
+        asked = [member for member in members if member["name"] not in silent]
+        list(pool.map(lambda member: _part(member, password, start, on_progress), asked))
+    return {name: found[name] for name in names}
 
 
 def _part(
@@ -160,6 +169,7 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
             elsewhere = buckets_elsewhere(metadata.ring, metadata.buckets, region)
     for part in parts.values():
         part.pop("metadata", None)
+        part.pop("pinned", None)
     return {
         "complete": len(done) == len(parts),
         "covered": not uncovered,

@@ -31,6 +31,8 @@ from quorate.core.membership.gossip import RingRank
 from quorate.core.messages import HoldsAsk, Read, Status, Write
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
+from quorate.core.record_types import Pending
+from quorate.core.registers import pending_in
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -86,6 +88,8 @@ class Conversion:
         self._plan_filling = plan_filling
         self._rank: RingRank | None = None
         """Of the ring that began the conversion under way."""
+        self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
+        """Set by the node (`node.transactions.recovery`)."""
 
     def on_ring(self) -> None:
         """Begin the walk if the ring asks for one."""
@@ -188,7 +192,7 @@ class Conversion:
 
     async def _unsettled(self, copies: list[_Copy], rank: RingRank) -> list[_Copy]:
         """The copies that some replica does not hold exactly, or that have to be rewritten."""
-        found = {copy.key: copy for copy in copies if self._settled(copy.key, copy.body) != copy.body}
+        found = {copy.key: copy for copy in copies if self._must_change(copy)}
         shared: dict[int, list[_Copy]] = {}
         for copy in copies:
             for member in self._view.placement_of(copy.key).keepers:
@@ -202,6 +206,9 @@ class Conversion:
                     found.update({copy.key: copy for at, copy in enumerate(shared.pop(member)) if at not in held})
             await self._next_turn(rank, RETRY_MS if shared else 0)
         return list(found.values())
+
+    def _must_change(self, copy: _Copy) -> bool:
+        return pending_in(copy.body) is not None or self._settled(copy.key, copy.body) != copy.body
 
     def _held_by(self, member: int, copies: list[_Copy]) -> Wait[Any]:
         entries, version = [(copy.key, copy.digest) for copy in copies], self._view.version
@@ -231,7 +238,8 @@ class Conversion:
         """
         key, version = copy.key, self._view.version
         if self._view.bucket_of(key).serialised:
-            return await self._write(key, self._settled(key, copy.body), version)
+            finished = await self._without_transactions(copy, version)
+            return finished is not None and await self._write(key, self._settled(key, finished), version)
         if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
             return False
         merged = await self._read(key, version)
@@ -251,6 +259,16 @@ class Conversion:
         if len(bodies) < len(others):
             return None
         return encode_record(reduce(sync, map(decode_record, [body, *bodies])))
+
+    async def _without_transactions(self, copy: _Copy, version: int) -> bytes | None:
+        """The register after its intent and marks are finished. The plan admits no new ones. None: try again."""
+        body: bytes | None = copy.body
+        if pending_in(copy.body) is not None:
+            body = await self._read(copy.key, version)
+        if body is not None and (pending := pending_in(body)) is not None:
+            await self.finish_transactions(copy.key, pending)
+            body = await self._read(copy.key, version)
+        return None if body is None or pending_in(body) is not None else body
 
     async def _write(self, key: bytes, body: bytes, version: int) -> bool:
         """True if all replicas have merged `body`."""
