@@ -316,13 +316,13 @@ def test_bad_bucket_properties_are_refused(changes: dict[str, str], words: str) 
 def test_bucket_properties_reach_every_node_also_one_that_was_away_and_survive_restarts() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, reply)), Admin)
     cluster.come_back(3)
     cluster.world.run(5_000)
     cluster.kill(1)
     cluster.come_back(1)
     for node in cluster.nodes.values():
-        assert node.bucket_properties(b"b").conflicts == "lww"
+        assert node.bucket_properties(b"b").ttl == 9
 
 
 def test_last_write_wins_keeps_one_value_and_never_undoes_a_write_that_saw_the_other() -> None:
