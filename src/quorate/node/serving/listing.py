@@ -190,8 +190,9 @@ class Listing:
             chosen = [coordinator.ports.number] if readable else []
             chosen += coordinator.peers.nearest_first(placement.others, 0)
             chosen = [member for member in chosen if member not in self._silent]
-            if len(chosen) < bucket.r:
-                return [], [number for number in placement.replicas if number not in chosen]
+            missing = [number for number in placement.replicas if number not in chosen]
+            if len(chosen) < bucket.r and missing:  # A cluster may have fewer than r nodes.
+                return [], missing
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
         return list(asked), []
 

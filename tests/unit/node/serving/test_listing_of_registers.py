@@ -85,3 +85,10 @@ def test_a_healthy_listing_reads_no_single_key() -> None:
         cluster.sent.clear()
         assert len(cluster.page(1, request).keys) == 10
         assert not {type(message).__name__ for message in cluster.sent} & {"Read", "RegisterAsk", "ForwardGet"}
+
+
+@pytest.mark.parametrize("listing", LISTINGS)
+def test_a_cluster_with_fewer_nodes_than_r_lists_its_keys(listing: KeysRequest) -> None:
+    cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True))
+    cluster.put(1, KEY, b"v")
+    assert len(cluster.call(lambda reply: cluster.nodes[1].keys(listing, reply)).keys) == 1
