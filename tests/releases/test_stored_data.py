@@ -65,3 +65,17 @@ def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
         nodes.run(CURRENT, "restore", nodes.path / "backups")
         contents.check_data(nodes)
         contents.check_changes(nodes)
+
+
+def test_the_command_line_keeps_keys_apart_that_begin_with_the_default_bucket(nodes, release):
+    nodes.found(release, 1)
+    nodes.stop()
+    nodes.start(CURRENT, 1)
+    values = {"x": "plain", "default:x": "prefixed"}
+    for key, value in values.items():
+        nodes.run(CURRENT, "put", "default", key, value)
+    nodes.run(CURRENT, "export", "default", "default.jsonl")
+    for key in values:
+        nodes.run(CURRENT, "delete", "default", key)
+    nodes.run(CURRENT, "import", "default", "default.jsonl")
+    assert {key: nodes.run(CURRENT, "get", "default", key).strip() for key in values} == values

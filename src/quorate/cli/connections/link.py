@@ -20,6 +20,7 @@ from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
+from quorate.core.keyspace import DEFAULT_BUCKET
 from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
@@ -89,7 +90,11 @@ class Link:
     def _exchange(self, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
         if self._connection is not None and not self._connection.usable():
             self.close()
-        return self._ask(self._connection or self._connect(), arguments, write)
+        connection = self._connection or self._connect()
+        if len(arguments) > 1 and isinstance(arguments[1], bytes) and arguments[1].startswith(DEFAULT_BUCKET + b":"):
+            # Otherwise, a cluster that was upgraded from the first release takes `default:x` for the key `x`.
+            self._ask(connection, ("KV.CLUSTER", "UNORDERED"))
+        return self._ask(connection, arguments, write)
 
     def _ask(self, connection: Connection, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
         texts = [
