@@ -3,15 +3,18 @@
 An element is a cell whose name is its place: a number that grows towards the end. A push adds one cell, and only an
 insertion moves other elements. Two sides of a partition would use the same places, so other buckets have no lists.
 
+A new list begins at a place that depends on the time. So a queue does not use a place twice, even if it is empty in
+between, and an element that is put back (`restore`) finds its old position.
+
 A negative index counts from the end. A range includes both ends.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import cast
+from typing import Final, cast
 
-from quorate.core.cells import LIST, LIST_MIDDLE
+from quorate.core.cells import LIST, LIST_MIDDLE, cells_of
 from quorate.core.changes import ASSIGN, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.record import Cell, Cells
@@ -20,6 +23,8 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
+
+_PLACES_PER_MS: Final = 1 << 16
 
 
 async def length(session: Session, key: Key) -> int:
@@ -50,7 +55,8 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
     found = await _read(session, key)
     if only_existing and not found:
         return 0
-    end, step = _place(found[0 if left else -1]) if found else LIST_MIDDLE, -1 if left else 1
+    step = -1 if left else 1
+    end = _place(found[0 if left else -1]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
     await _write(session, key, [_assigned(end + step * at, element) for at, element in enumerate(new, 1)])
     return len(found) + len(new)
 
@@ -62,6 +68,15 @@ async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes]
     taken = (found if left else found[::-1])[:count]
     await _write(session, key, _removed(taken))
     return [_element(cell) for cell in taken] if found else None
+
+
+@read_modify_write
+async def restore(session: Session, key: Key, name: bytes, element: bytes, left: bool) -> None:
+    """Undo the pop of the cell `name`. If another element has its place by now, it returns to the end that it left."""
+    if cells_of(await _read(session, key), name):
+        await push(session, key, [element], left)
+    else:
+        await _write(session, key, [Change(ASSIGN, name, element)])
 
 
 @read_modify_write

@@ -1,6 +1,6 @@
 """Lists and sorted sets as queues: take the next element, and put it back if it cannot be delivered.
 
-A list element returns to the end that it came from. A member of a sorted set returns with its score, unless it was
+A list element returns to its place among the others. A member of a sorted set returns with its score, unless it was
 added again. If the pop has emptied the key, the key gets its expiry back.
 """
 
@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from quorate.core.cells import LIST
 from quorate.core.changes import IF_ABSENT
 from quorate.core.limits import PUT_BACK_MS_MAX
+from quorate.core.record_types import Cells
 from quorate.core.sorted_sets import SortedSet
 from quorate.core.store import Failure
 from quorate.data.keys import Key
@@ -32,6 +33,10 @@ class Element(NamedTuple):
     """0 in a list."""
     expiry_ms: int
     """The key's own."""
+    name: bytes
+    """Of its cell."""
+    copies: int
+    """How often a list holds this value, the element included."""
 
 
 async def peek(session: Session, key: Key, kind: bytes, last: bool) -> Element | None:
@@ -41,11 +46,17 @@ async def peek(session: Session, key: Key, kind: bytes, last: bool) -> Element |
     if not held:
         return None
     if kind == LIST:
-        score, value = 0.0, held[-1 if last else 0].value
+        cell = held[-1 if last else 0]
+        score, value, name = 0.0, cell.value, cell.name
         assert isinstance(value, bytes), "elements are assigned"
     else:
         score, value = (max if last else min)(SortedSet(held).entries())
-    return Element(key, kind, last, value, score, found.own_expiry_ms)
+        name = kind + value
+    return Element(key, kind, last, value, score, found.own_expiry_ms, name, _copies(held, value))
+
+
+def _copies(held: Cells, value: bytes) -> int:
+    return sum(cell.value == value for cell in held)
 
 
 async def take(session: Session, element: Element) -> None:
@@ -56,27 +67,27 @@ async def take(session: Session, element: Element) -> None:
         await sorted_sets.remove(session, element.key, [element.value])
 
 
-async def put_back(session: Session, element: Element) -> Failure | None:
+async def put_back(session: Session, element: Element, certain: bool = True) -> Failure | None:
     """Undo `take`. Retries for `PUT_BACK_MS_MAX`, and returns the failure if that was not enough.
 
-    After a write with an unknown outcome, the next attempt first looks for the element. If another client has taken it
-    by then, it is put back twice: a repeated job is better than a lost one.
+    After a write with an unknown outcome, also that of `take` (not `certain`), the next attempt first looks for the
+    element. If another client has taken it by then, it is delivered twice: a repeated job is better than a lost one.
     """
     key, clock = element.key, session.database.clock
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
     copies: int | None = None  # Equal elements that the latest attempt has found.
-    copies_before_unknown: int | None = None
+    copies_before_unknown = None if certain or element.kind != LIST else element.copies - 1
 
     async def add(session: Session) -> None:
         nonlocal copies
         if 0 < element.expiry_ms <= session.now_ms():
             return
         held = await cells.read(session, key, element.kind)
-        copies = sum(cell.value == element.value for cell in held)
+        copies = _copies(held, element.value)
         if copies_before_unknown is not None and copies > copies_before_unknown:
             return
         if element.kind == LIST:
-            await lists.push(session, key, [element.value], left=not element.last)
+            await lists.restore(session, key, element.name, element.value, left=not element.last)
         else:
             await sorted_sets.assign(session, key, [(element.score, element.value)], IF_ABSENT)
         if not held and element.expiry_ms >= 0:

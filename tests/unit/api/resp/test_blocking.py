@@ -113,6 +113,53 @@ def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch
     assert producer.call("LRANGE", KEY, 0, -1) == [b"job", b"job"]
 
 
+@pytest.mark.parametrize("pop", POPS)
+@pytest.mark.parametrize("done", [False, True])
+def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
+    pop: str, done: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3)
+    worker, producer = worker_of(clients), clients.client(2)
+    fill(producer, pop)
+    before, node = content(producer, pop), clients.cluster.nodes[1]
+
+    def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
+        monkeypatch.undo()
+        worker.connection.eof_received()
+        failure = Failure("unknown", "no quorum")
+        node.put(request, lambda _: reply(failure)) if done else reply(failure)
+
+    monkeypatch.setattr(node, "put", unknown)
+    worker.send((pop, KEY, 0))
+    worker.replies(1_000)
+    assert content(producer, pop) == before
+    assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
+
+
+@pytest.mark.parametrize(("push", "pop"), [("RPUSH", "BLPOP"), ("LPUSH", "BRPOP"), ("RPUSH", "BRPOP")])
+@pytest.mark.parametrize("jobs", ["abc", "abcde"])
+def test_elements_that_are_put_back_together_keep_their_order(
+    push: str, pop: str, jobs: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3)
+    workers, producer = [clients.client() for _ in range(3)], clients.client(2)
+    producer.call(push, KEY, *jobs)
+    before = content(producer, pop)
+    for worker in workers:
+        # Each is gone by the time that its reply is to be written.
+        monkeypatch.setattr(worker.connection, "flush_soon", lambda: None)
+        worker.send((pop, KEY, 0))
+        worker.replies(50)
+    assert len(content(producer, pop)) == len(jobs) - 3
+    if pop[1] != push[0]:
+        producer.call(push, KEY, "later")
+        before = [*before, b"later"] if push == "RPUSH" else [b"later", *before]
+    for worker in workers:
+        worker.connection.connection_lost(ConnectionResetError())
+    producer.replies(200)
+    assert content(producer, pop) == before
+
+
 def test_a_node_that_stops_delivers_what_it_has_taken_and_takes_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     first, second, producer = clients.client(), clients.client(), clients.client(2)

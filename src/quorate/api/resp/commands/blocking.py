@@ -107,14 +107,17 @@ class BlockedPop:
             self._end_attempt()
             self._finish(reply)
         else:
-            assert self._taken is not None, "the reply has an element"
-            call = self._call.fork()
-            call.account = EVERYTHING  # The user may have lost its rights since the pop.
-            call.run(queues.put_back(call, self._taken), self._on_put_back)
+            self._put_back(certain=True)
 
     def wake(self) -> None:
         if self._next_look is not None:
             self._look_later(0)
+
+    def _put_back(self, certain: bool) -> None:
+        assert self._taken is not None, "an attempt has chosen an element"
+        call = self._call.fork()
+        call.account = EVERYTHING  # The user may have lost its rights since the pop.
+        call.run(queues.put_back(call, self._taken, certain), self._on_put_back)
 
     def _may_deliver(self) -> bool:
         connection = self._connection
@@ -159,6 +162,9 @@ class BlockedPop:
                 self._connection.flush_soon()
             else:
                 self.hand_over()
+            return
+        if isinstance(reply, Failure) and reply.kind == "unknown" and self._taken and not self._may_deliver():
+            self._put_back(certain=False)  # No client would learn that an element may be gone.
             return
         self._end_attempt()
         if isinstance(reply, Failure):
