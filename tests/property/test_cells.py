@@ -17,9 +17,9 @@ from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
 from quorate.core.cells import COUNTER, EXPIRY, HASH, has_names, values
 from quorate.core.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
-from quorate.core.record import TOMBSTONE, VALUE, Context, Record, check, decode_record, encode_record
+from quorate.core.record import TOMBSTONE, VALUE, Cell, Context, Record, Sibling, check, decode_record, encode_record
 from quorate.core.store import GetResult, got
-from quorate.core.sums import MARKS_KEPT_MS, mark_cells, with_marks
+from quorate.core.sums import MARKS_KEPT_MS, OLD_MARKS_MAX, mark_cells, with_marks
 from quorate.core.tombstone_collection import collected
 
 SEEDS = range(8)
@@ -276,11 +276,35 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
     assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
-def test_marks_of_an_actor_that_never_writes_again_are_removed_in_the_end() -> None:
-    gone, here = Replica(1, Rules()), Replica(2, Rules())
-    gone.write(1_000, Change(ADD, FIELDS[0], 1))
+@pytest.mark.parametrize("apart", [False, True])
+def test_only_a_few_old_marks_stay_unless_a_replica_is_unreachable(apart: bool) -> None:
+    gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if apart else 0))
+    fields = [HASH + b"%d" % number for number in range(2 * OLD_MARKS_MAX)]
+    gone.write(1_000, *[Change(ADD, field, 1) for field in fields])
     here.record = gone.record
-    here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
-    assert mark_cells(here.record.cells)
+    here.write(1_001, *[Change(ASSIGN, field, b"0") for field in fields])
     here.write(1_002 + MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert not mark_cells(here.record.cells)
+    assert len(mark_cells(here.record.cells)) == (len(fields) if apart else OLD_MARKS_MAX)
+
+
+def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:
+    away, here = Replica(1, Rules()), Replica(2, Rules())
+    away.write(1_000, Change(ADD, FIELDS[0], 50))
+    here.record = away.record
+    here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
+    away.write(1_002, Change(ADD, FIELDS[0], 1))
+    here.write(10 * MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert totals(got(sync(here.record, away.record), 1, 10 * MARKS_KEPT_MS))[FIELDS[0]] == 2
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_increments_that_the_second_release_gave_the_buckets_ttl_last_as_long_as_their_string(level: int) -> None:
+    time = 1_000 << 16
+    cells = tuple(
+        Cell(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))
+    )
+    here = Replica(2, Rules(1_000, level))
+    here.record = Record({1: 257}, [Sibling(1, 1, time, b"100")], cells)
+    assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 5_000).siblings] == [(b"30", 0)]
+    here.write(5_000, Change(ADD, COUNTER, 1))
+    assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 50_000).siblings] == [(b"31", 0)]

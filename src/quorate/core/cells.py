@@ -240,7 +240,8 @@ def wrong_type(held: bytes, wanted: bytes) -> str:
 
 
 def with_counter(siblings: list[Sibling], cells: Cells) -> list[Sibling]:
-    """The live siblings of a string, with what was added to it. Only the latest counts then, if it is a number."""
+    """The live siblings of a string, with the sums added to the latest, if that is a number. Others that were put with
+    the same value are not shown beside it: two resets to 0 are no conflict."""
     sums = cells_of(cells, COUNTER)
     if not sums:
         return siblings
@@ -251,7 +252,8 @@ def with_counter(siblings: list[Sibling], cells: Cells) -> list[Sibling]:
     latest = max([cell.time for cell in sums] + ([base.time] if base is not None else []))
     last = max(sums, key=_time_and_dot)
     value = text_with(None if base is None else base.value, numbers)
-    return [Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
+    others = [one for one in siblings if base is not None and one.value != base.value]
+    return [*others, Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
 
 
 def values(cells: Cells) -> list[tuple[bytes, CellValue]]:

@@ -23,7 +23,7 @@ from typing import Final
 
 from quorate.core.causality.dotted_version_vectors import live_siblings, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.cells import EXPIRY, cells_of, has_names, lifetime_cells, value_cells
+from quorate.core.cells import COUNTER, EXPIRY, cells_of, has_names, lifetime_cells, value_cells
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Lifetime, Record, Sibling
 
 _since: Final = attrgetter("since")
@@ -165,11 +165,21 @@ def _at_level_1(record: Record, now_ms: int) -> Generation:
     """Feature level 1 has one lifetime for all cells, and one for each string."""
     found = Generation(live_siblings(record, now_ms), value_cells(record.cells))
     expiry_ms, own = _level_1_lifetime(record.cells)
+    if not own and _counts_on_permanent_string(found):
+        expiry_ms, own = 0, own_expiry_ms(found.siblings[-1].kind, 0) == 0
     if 0 < expiry_ms <= now_ms:
         found.expired, found.cells = found.cells, ()
     else:
         found.expiry_ms, found.own = expiry_ms, own
     return found
+
+
+def _counts_on_permanent_string(found: Generation) -> bool:
+    """The second release gave such increments the bucket's `ttl`. If they expired, the number would be set back."""
+    if not found.siblings or found.siblings[-1].expiry_ms:
+        return False
+    is_counter = found.cells[0].name == found.cells[-1].name == COUNTER
+    return is_counter and max([cell.time for cell in found.cells]) > found.siblings[-1].time
 
 
 def _level_1_lifetime(cells: Cells) -> tuple[int, bool]:

@@ -77,11 +77,9 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         ttl_ms = self.ttl_ms
         if ttl_ms > 0:
             return VALUE, now_ms + ttl_ms
-        if not bucket_ttl_ms:
-            return VALUE, 0
         if not ttl_ms:
-            return LIFETIME_CHANGED, 0
-        return (BY_BUCKET if level > 1 else VALUE), now_ms + bucket_ttl_ms
+            return (LIFETIME_CHANGED if bucket_ttl_ms else VALUE), 0
+        return (BY_BUCKET if level > 1 else VALUE), (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
     """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""

@@ -10,7 +10,9 @@ A command that sets a lifetime leaves *checkpoints*: marks that count only when 
 Marks are cells, so they merge like all others. Their number is bounded:
 - An actor needs none for its own runs. A key that is always written at the same node has no marks.
 - There is one mark and one checkpoint for each run, and several only if they were written concurrently.
-- An actor removes the marks of its runs that have ended. Any writer removes marks after `MARKS_KEPT_MS`.
+- An actor removes the marks of its runs that have ended.
+- Marks of actors that never write again would stay. So of those older than `MARKS_KEPT_MS`, a write keeps only the
+  latest `OLD_MARKS_MAX`, unless a replica is unreachable.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from quorate.core.ranges import FLOAT_MAX
 from quorate.core.record_types import Actor, Cell, Cells, Dot, Mark, Sum
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
-"""The longest partition after which a reset is still exact."""
+OLD_MARKS_MAX: Final = 64
 _MARK_BYTES: Final = 70
 """What a mark takes beside the name of its cell. All marks of a key together take at most `CELLS_BYTES_MAX`."""
 
@@ -109,18 +111,20 @@ def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
     return tuple(result)
 
 
-def marks_after(before: Cells, new: list[Mark], values: Cells, dot: Dot, time: int, since: int = 0) -> list[Cell]:
+def marks_after(
+    before: Cells, new: list[Mark], values: Cells, dot: Dot, time: int, since: int = 0, apart: bool = False
+) -> list[Cell]:
     """The cells of marks after the event `dot`, in their order.
 
     `before`: those that there were. `new`: what the event has seen. `values`: the cells of values after the event.
+    `apart`: a replica is unreachable, and may be continuing any run.
     """
     if not before and not new:
         return []
-    oldest = time - (MARKS_KEPT_MS << LOGICAL_BITS)
     kept: dict[bytes, Cell] = {}
     for cell in before:
         mark = cell.value
-        if isinstance(mark, Mark) and cell.time >= oldest:
+        if isinstance(mark, Mark):
             _keep(kept, cell, mark, values, dot[0])
             if not mark.reset and mark.time < since and _last_time(mark, values) >= since:
                 # The next checkpoint would replace this one, and bring expired increments back.
@@ -128,7 +132,8 @@ def marks_after(before: Cells, new: list[Mark], values: Cells, dot: Dot, time: i
     for mark in new:
         name = MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), mark.reset)
         _keep(kept, Cell(name, dot[0], dot[1], time, mark), mark, values, dot[0])
-    return sorted(_latest_that_fit(list(kept.values())), key=_name)
+    old_before = 0 if apart else time - (MARKS_KEPT_MS << LOGICAL_BITS)
+    return sorted(_latest_that_fit(list(kept.values()), old_before), key=_name)
 
 
 def with_marks(before: Cells, kept: Cells, seen: tuple[Mark, ...], dot: Dot, time: int) -> Cells:
@@ -164,11 +169,12 @@ def _last_time(mark: Mark, values: Cells) -> int:
     return -1
 
 
-def _latest_that_fit(cells: list[Cell]) -> list[Cell]:
+def _latest_that_fit(cells: list[Cell], old_before: int) -> list[Cell]:
     cells.sort(key=_time, reverse=True)
-    size_bytes = 0
+    size_bytes = old = 0
     for count, cell in enumerate(cells):
         size_bytes += _MARK_BYTES + (len(cell.value.name) if isinstance(cell.value, Mark) else 0)
-        if size_bytes > CELLS_BYTES_MAX:
+        old += int(cell.time < old_before)
+        if size_bytes > CELLS_BYTES_MAX or old > OLD_MARKS_MAX:
             return cells[:count]
     return cells

@@ -110,8 +110,7 @@ class CellEvent:
         keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
         if string is not None:
-            own = self.own and bool(self.expiry_ms or self._rules.ttl_ms)
-            kind = kind_of(self.expiry_ms, own) if self._level_2 else VALUE
+            kind = kind_of(self.expiry_ms, self.own) if self._level_2 else VALUE
             siblings = self._only_sibling(string, kind, self.expiry_ms)
         elif not lives and not expired:
             siblings = self._only_sibling(b"", TOMBSTONE, 0)
@@ -226,7 +225,8 @@ class CellEvent:
                 new += marks_for(cells_of(cells, name))
         if self.sets_lifetime and self.expiry_ms:
             new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
-        return marks_after(mark_cells(cells), new, values, (self.actor, self.counter), self.time, self.found.since)
+        dot, apart = (self.actor, self.counter), bool(self._rules.apart_since_ms)
+        return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, apart)
 
 
 def _expiry_in(cell: Cell) -> int:

@@ -208,15 +208,19 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl:
 
 
 def own_expiry_ms(kind: int, expiry_ms: int) -> int:
-    """The expiry that a command has given to a value (0: never); -1: it has the bucket's, or none."""
-    return expiry_ms if kind >= LIFETIME_CHANGED or (expiry_ms and kind == VALUE) else -1
+    """The expiry that a command has given to a value (0: never); -1: it has the bucket's, or none.
+
+    Feature level 1 does not store where a lifetime comes from, so all its lifetimes count as a command's: a value
+    that was made permanent must not start to expire.
+    """
+    return expiry_ms if kind >= LIFETIME_CHANGED or kind == VALUE else -1
 
 
 def kind_of(expiry_ms: int, own: bool) -> int:
     """The `kind` of a new value, from which `own_expiry_ms` can tell where its lifetime comes from."""
     if own:
         return VALUE if expiry_ms else LIFETIME_CHANGED
-    return BY_BUCKET if expiry_ms else VALUE
+    return BY_BUCKET
 
 
 def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True) -> Sibling:

@@ -39,7 +39,6 @@ from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.core.ports import Clock
 from quorate.core.record import (
     TOMBSTONE,
-    VALUE,
     Actor,
     Context,
     Record,
@@ -127,9 +126,10 @@ class NewVersions:
                 return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
-        kind, expiry_ms = TOMBSTONE if delete else VALUE, 0
-        if not delete and (ttl_ms or request.ttl_ms > 0 or request.expiry_ms):
-            kind, expiry_ms = request.lifetime(ttl_ms, self._clock.wall_ms(), self._view.metadata.level)
+        kind, expiry_ms = TOMBSTONE, 0
+        if not delete:
+            now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
+            kind, expiry_ms = request.lifetime(ttl_ms, now_ms, self._view.metadata.level)
         return self._add(
             found,
             name,

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -14,8 +15,8 @@ from tests.unit.resp_session import Session, command
 class Cluster(MembershipCluster):
     """Four nodes. `first` coordinates the changes of `b:k`, and `second` is another of its replicas."""
 
-    def __init__(self, *properties: str) -> None:
-        super().__init__(4, anti_entropy=True)
+    def __init__(self, *properties: str, level: int = FEATURE_LEVEL_MAX) -> None:
+        super().__init__(4, anti_entropy=True, level=level)
         self.world.run(3_000)
         (self.first, self.second, _), (self.fallback,) = self.preference_list(b"k")
         if properties:
@@ -179,3 +180,24 @@ def test_a_write_that_a_stale_coordinator_takes_back_does_not_restart_the_bucket
     cluster.heal(introduced=True)
     assert str(cluster.call(cluster.first, "SADD b:k a")).startswith("WRONGTYPE")
     assert cluster.call(cluster.second, "wait 1000; PEXPIRETIME b:k") == expires
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; RENAME b:c b:k"])
+def test_a_string_that_feature_level_1_stored_without_expiry_stays_permanent(conflicts: str, edit: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", level=1)
+    node = cluster.first
+    cluster.call(node, "SET b:k 1; KV.BUCKET b ttl=10")  # The second release stored `ttl=0` in the same form.
+    MembershipCluster.call(cluster, cluster.nodes[node].raise_feature_level)
+    assert cluster.call(node, f"wait 1000; {edit}; TTL b:k") == -1
+    assert cluster.call(node, "SET b:k 1; TTL b:k") == 10
+
+
+@pytest.mark.parametrize(("other", "shown"), [("text", [b"text", b"8"]), ("5", [b"5", b"8"]), ("7", [b"8"])])
+def test_an_increment_does_not_hide_other_siblings(other: str, shown: list[bytes]) -> None:
+    cluster = Cluster()
+    cluster.on_both_sides(f"SET b:k {other}", "SET b:k 7; INCR b:k")
+    assert [row[0] for row in cluster.call(cluster.second, "KV.GET b:k")[1]] == shown
+    assert cluster.call(cluster.second, "INCR b:k") == 9
+    cluster.call(cluster.second, f"KV.PUT b:k 20 CTX {cluster.context()}")
+    assert [row[0] for row in cluster.call(cluster.second, "KV.GET b:k")[1]] == [b"20"]
