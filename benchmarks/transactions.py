@@ -76,7 +76,9 @@ async def measure(nodes: Nodes, request: Request, clients: int, seconds: float, 
     """(successes per second, errors)"""
     began_s = time.monotonic()
     addresses = [nodes.address(1 + (first_node + client) % 3) for client in range(clients)]
-    counts = await asyncio.gather(*(run_client(one, request, at, began_s + seconds) for at, one in enumerate(addresses)))
+    counts = await asyncio.gather(
+        *(run_client(one, request, at, began_s + seconds) for at, one in enumerate(addresses))
+    )
     return sum(done for done, _ in counts) / (time.monotonic() - began_s), sum(errors for _, errors in counts)
 
 

@@ -22,9 +22,10 @@ from quorate.core.generations import generation_of
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
-from quorate.core.record_types import Lifetime
+from quorate.core.record_types import Lifetime, Step
 from quorate.core.ring.ring import Ring
 from quorate.core.sums import counter_marks, counting_marks, marks_for, without_marked
+from quorate.core.transactions import Transactions
 from quorate.core.users import PasswordHash, UserChange
 
 
@@ -99,6 +100,8 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
     delivery: Delivery | None = None
     """Set by the node that forwards it."""
+    step: Step | None = None
+    """It belongs to a transaction (`core.transactions`). From feature level 2."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -314,6 +317,10 @@ class KeyStore(Protocol):
     def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None: ...
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
+
+    def transactions(self) -> Transactions | None:
+        """How to change several keys together. None: the cluster is at feature level 1."""
+        ...
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         """What holds for a bucket; an empty name stands for the cluster's defaults. `after`: what will hold when the

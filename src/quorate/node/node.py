@@ -58,6 +58,9 @@ from quorate.node.serving.put_operation import PutReply
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.storage import Storage
 from quorate.node.storage.trees import Trees
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.committer import Committer
+from quorate.node.transactions.recovery import Recovery
 
 log = logging.getLogger(__name__)
 
@@ -118,6 +121,7 @@ class Node:
             self.newcomers.on_member,
         )
         self._make_background_work()
+        self._make_transactions()
         self._forwards_seen: dict[tuple[int, int], bool] = {}
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
@@ -145,6 +149,7 @@ class Node:
         self.anti_entropy.start()
         self.health.start()
         Settling(self.ports, self.coordinator, self.storage.registers.promises).look()
+        self.recovery.start()
         self._check_disk()
         self.storage.epochs.start(ready)
 
@@ -221,6 +226,9 @@ class Node:
         self._end(reason)
 
     # --- Store ---
+
+    def transactions(self) -> Committer | None:
+        return self._committer if self.view.metadata.level > 1 else None
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         Listing(self.coordinator, self.replica, request, reply).start()
@@ -394,6 +402,12 @@ class Node:
             self.readiness.lacking,
         )
         self._stopped = False
+
+    def _make_transactions(self) -> None:
+        self.backup_pause = BackupPause(self.ports, self.storage.registers)
+        self._committer = Committer(self.coordinator, self.backup_pause)
+        self.recovery = Recovery(self.coordinator, self.backup_pause)
+        self.ring_service.conversion.finish_transactions = self.recovery.finish
 
     def _register_handlers(self) -> None:
         on_reply = self.peers.dispatch.on_reply

@@ -111,7 +111,9 @@ def _parts(
     members: list[dict[str, Any]], password: str | None, start: list[str], silent: set[str], copied: threading.Event
 ) -> dict[str, dict[str, Any]]:
     """Have all members but the `silent` write their parts. Sets `copied` when all have a copy of their store."""
-    found = {name: {"state": "failed", "reason": "the node did not answer"} for name in silent}
+    found: dict[str, dict[str, Any]] = {
+        name: {"state": "failed", "reason": "the node did not answer"} for name in silent
+    }
     names = [member["name"] for member in members]
     with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), NODES_AT_ONCE)) as pool:
 

@@ -18,7 +18,9 @@ _RENEW_INTERVAL_S: Final = 1.0
 
 
 @contextmanager
-def transactions_paused(members: list[dict[str, Any]], password: str | None, copied: threading.Event) -> Iterator[set[str]]:
+def transactions_paused(
+    members: list[dict[str, Any]], password: str | None, copied: threading.Event
+) -> Iterator[set[str]]:
     """Pause until `copied` is set. Gives the names of the members that did not answer: their copies would not fit."""
     with ThreadPoolExecutor(len(members)) as pool:
         answers = list(pool.map(partial(_tell, "DRAIN", password), members))

@@ -52,7 +52,7 @@ class CellList:
 
     def excerpt(self, record: Record, names: Set[bytes]) -> Record:
         other = next(cell.name for cell in self.cells if cell.name not in names)
-        cells = [cell for name in sorted([*names, other]) for cell in self.cells[self._span(name)]]
+        cells = [cell for name in sorted(names | {other}) for cell in self.cells[self._span(name)]]
         return _with_values(record, tuple(cells))
 
     def take_edits(self, excerpt: Record, names: Set[bytes]) -> None:

@@ -87,7 +87,7 @@ class Workspace:
         return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
     def edited_cells(self, key: Key) -> Sequence[Cell]:
-        """The cells of a large collection that is being edited, without a copy; else none. The next put changes them."""
+        """The cells of a large collection that is being edited, else none. Not a copy: the next put changes them."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.cell_list is None else draft.cell_list.cells
 
@@ -181,7 +181,12 @@ class Workspace:
         return found
 
     def _put(self, before: Draft, request: PutRequest) -> Any:
-        key, names, record, cells = (request.bucket, request.key), edited_names(request), before.record, before.cell_list
+        key, names, record, cells = (
+            (request.bucket, request.key),
+            edited_names(request),
+            before.record,
+            before.cell_list,
+        )
         if names is not None and record is not None and cells is None and len(record.cells) >= CELLS_MIN:
             cells = CellList(record)
         if names is not None and record is not None and cells is not None and cells.can_edit(request, names):

@@ -20,6 +20,7 @@ from quorate.core.errors import CallerError
 from quorate.core.record import Cell, Cells
 from quorate.core.store import PutRequest
 from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
@@ -28,7 +29,7 @@ _PLACES_PER_MS: Final = 1 << 16
 
 
 async def length(session: Session, key: Key) -> int:
-    return len(await _read(session, key))
+    return (await _read_end(session, key, 0, True))[1]
 
 
 async def get(session: Session, key: Key, index: int) -> bytes | None:
@@ -52,22 +53,21 @@ async def positions(session: Session, key: Key, element: bytes, backwards: bool,
 @read_modify_write
 async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, only_existing: bool = False) -> int:
     """Add elements at one end, one after the other. Returns the new length."""
-    found = await _read(session, key)
+    found, length = await _read_end(session, key, 1, left)
     if only_existing and not found:
         return 0
     step = -1 if left else 1
-    end = _place(found[0 if left else -1]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
+    end = _place(found[0]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
     await _write(session, key, [_assigned(end + step * at, element) for at, element in enumerate(new, 1)])
-    return len(found) + len(new)
+    return length + len(new)
 
 
 @read_modify_write
 async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes] | None:
     """Remove up to `count` elements at one end. None: there is no list."""
-    found = await _read(session, key)
-    taken = (found if left else found[::-1])[:count]
+    taken, length = await _read_end(session, key, count, left)
     await _write(session, key, _removed(taken))
-    return [_element(cell) for cell in taken] if found else None
+    return [_element(cell) for cell in taken] if length else None
 
 
 @read_modify_write
@@ -142,6 +142,16 @@ def _require_lists(session: Session, keys: Sequence[Key]) -> None:
 async def _read(session: Session, key: Key) -> Cells:
     _require_lists(session, [key])
     return await cells.read(session, key, LIST)
+
+
+async def _read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Cell], int]:
+    """Up to `count` elements, from one end inwards, and the length. In a transaction, it does not copy the others."""
+    found = () if session.workspace is None else session.workspace.edited_cells(key)
+    if found and found[0].name[:1] == LIST:
+        require(session.account, Need.READ, key[0])
+    else:
+        found = await _read(session, key)
+    return found[:count] if left else found[: -count - 1 : -1], len(found)
 
 
 async def _write(session: Session, key: Key, changes: list[Change]) -> None:

@@ -19,21 +19,32 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from msgspec.structs import replace
 
+from quorate.core import intents
 from quorate.core.causality.actor import make_actor
 from quorate.core.causality.dotted_version_vectors import has_ended
 from quorate.core.causality.version_vectors import covers
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
+from quorate.core.intents import Blocked
 from quorate.core.limits import RECORD_BYTES_MAX
 from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.operations import FORGOTTEN
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
-from quorate.core.register_values import RegisterValue, Result
-from quorate.core.registers import Majority, ballot_of, encode_register, is_majority, latest, register_of_peer
+from quorate.core.register_values import RegisterValue, Request, Result
+from quorate.core.registers import (
+    Majority,
+    ballot_of,
+    encode_register,
+    is_majority,
+    latest,
+    pending_of,
+    register_of_peer,
+)
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Failure, FailureKind, PutRequest
+from quorate.core.transactions import COMMIT, CONCLUDE, GUARD, PREPARE, WRITE
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.request_outcomes import RequestOutcomes
@@ -46,6 +57,7 @@ BACKOFF_MS: Final = 8
 BACKOFF_MAX_MS: Final = 200
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
+_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
 
 
 def _ignore(argument: Any, durable: bool) -> None:
@@ -54,6 +66,18 @@ def _ignore(argument: Any, durable: bool) -> None:
 
 def _is_deleted(value: RegisterValue, request: PutRequest) -> bool:
     return value.record is not None and has_ended(value.record, request.operation)
+
+
+def _applied(value: RegisterValue, request: Request) -> Result | Blocked:
+    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
+        return value.apply(request)
+    return intents.apply(value, request)
+
+
+def _surely_writes(request: PutRequest) -> bool:
+    if request.step is not None and request.step.action != WRITE:
+        return False
+    return request.repeated or not (request.condition or request.changes or request.delete)
 
 
 class RegisterOperation:
@@ -111,10 +135,10 @@ class RegisterOperation:
         """Of the present phase; `NO_BALLOT`: it only looks."""
         self._outbid = NO_BALLOT
         """The greatest ballot that others have told of."""
-        self._proposed: list[tuple[Dot, list[Result]]] = []
+        self._proposed: list[tuple[Dot, list[Result | Blocked]]] = []
         """The event of each earlier proposal, which some replicas may have, and what it came to. There is one for each
         attempt, so their number is bounded by the time."""
-        self._results: list[Result] = []
+        self._results: list[Result | Blocked] = []
         """What the present proposal comes to."""
         self._sent = False
         """The present phase is accept."""
@@ -167,14 +191,12 @@ class RegisterOperation:
         always takes one: it may have to end what was interrupted (`settling`)."""
         requests = [one.request for one in self._requests]
         for request in requests:
-            if isinstance(request, PutRequest) and (
-                request.repeated or not (request.condition or request.changes or request.delete)
-            ):
+            if isinstance(request, PutRequest) and _surely_writes(request):
                 return False
         value, _ = self._value_of(self._held.register)
         try:
             for request in requests:
-                value.apply(request)
+                _applied(value, request)
         except Overloaded:
             return False
         return not value.changed
@@ -352,29 +374,34 @@ class RegisterOperation:
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
         senders = value.senders(self._coordinator.view.names)
-        body = encode_register(value.record, ballot, value.operations, value.refused, senders)
-        if len(body) > RECORD_BYTES_MAX:
+        body = encode_register(value.record, ballot, value.operations, value.refused, senders, value.pending)
+        if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):  # Room for an intent and marks.
             self._fail("caller", _TOO_LARGE)
+        elif self._registers.frozen and value.pending != pending_of(self._held.register):
+            self._fail("overloaded", "a transaction on this key waits for a backup to begin")
         elif not goes_on and self._is_overtaken(ballot):
             self._retry_later()
         else:
             self._accept(ballot, body, value.dot, events.marker)
 
-    def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result:
+    def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result | Blocked:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
         request, coordinator, key = one.request, self._coordinator, self._key
         delivery = request.delivery if isinstance(request, PutRequest) else None
         if delivery is not None and delivery.attempt and self._version > delivery.ring_version + 1:
             return Failure("unknown", FORGOTTEN)  # `conflicts` may have changed and changed back, which drops receipts.
+        step = request.step if isinstance(request, PutRequest) else None
+        if step is not None and self._bucket.converting and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE):
+            return _CONVERTING
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
-            return value.apply(request)
+            return _applied(value, request)
         recent, listed = coordinator.storage.records.recent, value.operations
         waited_ms = coordinator.waited_ms(request, int(one.ends_ms - coordinator.ports.clock.monotonic_ms()))
         if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
             return Failure("unknown", FORGOTTEN)
         if request.operation in listed and recent.has_proposed(key, request) and not _is_deleted(value, request):
             request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
-        result = value.apply(request)
+        result = _applied(value, request)
         if value.record is not None:
             recent.note_register(key, listed, value.record, value.operations)
         return result
@@ -480,6 +507,8 @@ class RegisterOperation:
         measures = self._coordinator.load.measures
         for one, result in zip(self._requests, self._results, strict=True):
             one.outcome = result
+            if isinstance(result, Blocked):
+                continue
             (measures.puts if isinstance(one.request, PutRequest) else measures.gets)["ok"] += 1
         self._end()
 
@@ -497,6 +526,9 @@ class RegisterOperation:
             coordinator.load.on_answered(now_ms - self._outcomes.started_ms, now_ms, self._awaited)
         try:
             for one in requests:
-                one.answer(one.outcome)
+                if isinstance(one.outcome, Blocked):
+                    coordinator.gate.block(self._key, one)
+                else:
+                    one.answer(one.outcome)
         finally:
             self._done(self._key)

@@ -39,12 +39,12 @@ class BackupPause:
     def holds(self) -> bool:
         return self._lease is not None
 
-    async def outside(self, work: Coroutine[Any, Any, T]) -> T:
+    async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run work that changes intents or marks, when there is no pause."""
         while self.holds:
             await pause(self._ports, _LOOK_MS)
         self._running += 1
-        result = await work
+        result = await work()
         self._running -= 1
         return result
 

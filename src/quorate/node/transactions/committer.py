@@ -55,7 +55,7 @@ class Committer:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
         commit = _Commit(self._coordinator, request, self._distance_ms())
-        run(self._backup_pause.outside(self._run(commit, reply)), _ignore)
+        run(self._backup_pause.outside(lambda: self._run(commit, reply)), _ignore)
 
     def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
         step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), limits.INTENT_WAIT_MS_MAX))
@@ -101,7 +101,7 @@ class Committer:
 
         if primary not in self._finished:
             later = self._coordinator.ports.scheduler.call_later
-            later(_FORGET_AFTER_MS, lambda: run(self._backup_pause.outside(forget()), _ignore))
+            later(_FORGET_AFTER_MS, lambda: run(self._backup_pause.outside(forget), _ignore))
         waiting = self._finished.setdefault(primary, [])
         if len(waiting) < limits.COMMIT_MARKS_MAX:
             waiting.append(intent.transaction)

@@ -49,7 +49,7 @@ class Recovery:
 
     async def finish(self, key: bytes, pending: Pending) -> bool:
         """Resolve the intent and remove the marks that a copy of `key` has. False: try again later."""
-        return await self._backup_pause.outside(self._finish(key, pending))
+        return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
     # For requests that wait.
 

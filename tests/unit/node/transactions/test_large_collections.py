@@ -31,7 +31,9 @@ def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
         random = Random(2)
         commands = [filled(pattern, key, random) for pattern in patterns]
         replies = [client.call(*one) for one in commands] if key == "b:alone" else client.multi(commands)
-        outcomes.append([*map(str, replies), client.call(*filled(others[-1], key, random)), client.call("TTL", key) > 0])
+        outcomes.append(
+            [*map(str, replies), client.call(*filled(others[-1], key, random)), client.call("TTL", key) > 0]
+        )
     ttls = [at for at, pattern in enumerate(patterns) if pattern == "TTL k"]
     alone, together = ([one for at, one in enumerate(found) if at not in ttls] for found in outcomes)
     assert alone == together

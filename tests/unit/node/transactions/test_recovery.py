@@ -125,5 +125,7 @@ def test_a_change_of_conflicts_finishes_transactions_first(
     cluster.run_until(lambda: bool(kept))
     del cluster.nodes[1].coordinator.put
     client.call("KV.BUCKET", bucket, "conflicts=siblings")
-    cluster.run_until(lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values()))
+    cluster.run_until(
+        lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values())
+    )
     assert client.call("MGET", "b:x", "c:y") == values
