@@ -277,6 +277,8 @@ class FakeStore:
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: self.data.buckets.properties(name) for name in self.data.buckets.buckets}
 
+    serves = True
+
     def transactions(self) -> None:
         """Like a node at feature level 1."""
 

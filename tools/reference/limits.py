@@ -60,7 +60,12 @@ _REQUESTS: Final = (
     ("Attempts to put back an undelivered element", _time(limits.PUT_BACK_MS_MAX),
      "If a blocked pop's client has left. The node then logs `could not put back an element`."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
-    ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}", ""),
+    ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
+     f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "
+     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}."),
+    ("Replies of an isolated transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
+    ("Keys of an atomic `MSET`, `DEL` or read", f"{limits.ATOMIC_COMMAND_KEYS_MAX:,}",
+     "Outside a transaction. With more, the command goes key by key."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),

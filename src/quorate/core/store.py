@@ -463,6 +463,11 @@ class ClusterAdmin(Protocol):
         """Does this node believe that `member` answers? Always true of itself unless it is fenced."""
         ...
 
+    @property
+    def serves(self) -> bool:
+        """False until this node has the cluster's ring. Its buckets' properties may be wrong until then."""
+        ...
+
     def lacking(self) -> str:
         """Why clients should use another node for now; empty: this one is ready (see `node.reports.readiness`)."""
         ...

@@ -39,6 +39,7 @@ _IN_THE_MIDDLE: Final = (
     "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
     "Send it before MULTI or after EXEC"
 )
+_NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node has not reached the cluster; ask another")
 _TOO_MANY_REPLIES: Final = (
     f"nothing was done: the replies of a transaction have at most {limits.TRANSACTION_REPLIES_BYTES_MAX} bytes"
 )
@@ -86,6 +87,9 @@ class _Part:
 
 def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> None:
     """Run this batch and reply. Raises `CallerError` if nothing was done."""
+    if not connection.store.serves:
+        connection.reply(replies.failure(_NOT_SERVING))
+        return
     uses = {place: use for place, arguments in enumerate(commands) if (use := _use_of(connection, arguments))}
     parts = _parts(connection, uses, bool(watched))
     first = _runs_first(uses, {place for part in parts for place in part.places}, watched)

@@ -198,7 +198,12 @@ class _Batch:
             ((key, found),) = reads.items()
             database.backoff.on_read(b":".join(key), found.context.clock, database.clock.monotonic_ms())
         database.workspaces += 1
-        workspace = Workspace(self._session.store, reads, self._listings, database.clock.wall_ms(), database.workspaces)
+        now_ms = database.clock.wall_ms()
+        if self._attempts.transactions is not None:
+            # Only a key's proposer decides its expiry. This node's clock may be ahead.
+            expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
+            now_ms = min([now_ms, *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
+        workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces)
         workspace.watched = self._watched
         return workspace
 

@@ -53,7 +53,9 @@ def test_transactions_and_plain_writes_do_not_starve_each_other(cluster: Transac
     assert cluster.client(1).call("MGET", "b:x", "c:y") == [b"%d" % (90 - 270), b"%d" % (90 + 270)]
 
 
-def test_moved_jobs_are_neither_lost_nor_repeated(cluster: TransactionCluster) -> None:
+@pytest.mark.parametrize("level", [1, 2])
+def test_moved_jobs_are_neither_lost_nor_repeated(level: int) -> None:
+    cluster = TransactionCluster(level=level)
     cluster.client(1).call("RPUSH", "b:todo", *range(45))
     replies = rounds(cluster, 15, *[[["RPOPLPUSH", "b:todo", "c:doing"]]] * 3)
     jobs = sorted(b"%d" % job for job in range(45))
@@ -121,6 +123,13 @@ def test_lifetimes_pass_through_intents(cluster: TransactionCluster) -> None:
     client.multi([["SET", "b:a", 1], ["SET", "b:s", 1, "EX", 100], ["HSET", "b:h", "f", 1], ["EXPIRE", "b:h", 50]])
     client.multi([["SET", "b:a", 2], ["INCR", "b:s"], ["HSET", "b:h", "g", 2]])
     assert client.multi([["TTL", key] for key in ("b:a", "b:s", "b:h")]) == [-1, 100, 50]
+
+
+def test_the_coordinators_clock_does_not_expire_a_key(cluster: TransactionCluster) -> None:
+    cluster.client(1).call("SET", "b:lock", "held", "PX", 1_000)
+    ahead = cluster.preference_list(b"lock")[0][1]
+    cluster.ports[ahead].skew_ms += 2_000
+    assert cluster.client(ahead).multi([["SET", "b:lock", "mine", "NX"], ["GET", "b:lock"]]) == [None, b"held"]
 
 
 def incremented_around(client: Client, *commands: list[Any]) -> Any:

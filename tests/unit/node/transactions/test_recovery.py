@@ -106,6 +106,20 @@ def test_listings_show_what_the_primary_has_decided(cluster: TransactionCluster,
     assert cluster.client(2).call("KEYS", "c:{t}*") == names
 
 
+def test_tombstones_with_an_intent_or_a_mark_are_not_collected(cluster: TransactionCluster) -> None:
+    cluster.client(1).call("MSET", "b:x", 1, "c:y", 1)
+    cluster.client(1).call("DEL", "c:y")
+    cluster.world.run(100)
+    kept = cluster.stop_before(1, APPLY)
+    cluster.client(1).multi([["DEL", "b:x"], ["SET", "c:y", 2]])
+    assert kept
+    cluster.world.run(10)
+    node, far_ms = cluster.nodes[2], 1 << 50
+    entries = [(key, node.storage.registers.held(key).digest) for key in node.storage.registers.open]
+    assert len(entries) == 2
+    assert node.collector._confirmable(entries, far_ms) == node.collector._remove(entries, far_ms) == []
+
+
 def test_a_committed_write_does_not_outlive_the_lifetime_that_it_saw(cluster: TransactionCluster) -> None:
     client = cluster.client(2)
     client.multi([["HSET", "c:h", "f", 1], ["PEXPIRE", "c:h", 200]])

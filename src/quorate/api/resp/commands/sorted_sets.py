@@ -105,11 +105,11 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
     if end not in (b"MIN", b"MAX"):
         raise CallerError("syntax error; after the keys, MIN or MAX must stand")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
-    for name in names:
-        if entries := await sorted_sets.pop(call, call.key(name), count, end == b"MAX"):
-            return replies.array([replies.bulk(name), scores.pairs(entries, call.resp3)])
-        await call.pause()  # There may be many keys, and the store may answer each immediately.
-    return replies.null_array(call.resp3)
+    keys = [call.key(name) for name in names]
+    found = await sorted_sets.pop_first(call, keys, count, end == b"MAX")
+    if found is None:
+        return replies.null_array(call.resp3)
+    return replies.array([replies.bulk(names[found[0]]), scores.pairs(found[1], call.resp3)])
 
 
 _ANY: Final = ANY_NUMBER
