@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorate.core.changes import Outcomes
-from quorate.core.record_types import Context, KeyName
+from quorate.core.record_types import Context, KeyName, Step
 
 if TYPE_CHECKING:
     from quorate.core.store import Failure, GetResult, PutRequest
@@ -47,6 +47,16 @@ WRITE: Final = 12
 OPEN: Final = 0
 COMMITTED: Final = 1
 ABORTED: Final = 2
+
+
+def is_ordinary(step: Step | None) -> bool:
+    """True if a put with this step is a write like any other."""
+    return step is None or step.action == WRITE
+
+
+def needs_lasting_marks(step: Step | None) -> bool:
+    """True if the step is impossible while `conflicts` is being changed, which removes all intents and marks."""
+    return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
 
 class CommitRequest(NamedTuple):

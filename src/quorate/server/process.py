@@ -165,7 +165,7 @@ class NodeProcess:
         self._events = EventWriter(standing.identity.name)
         self._stopping: asyncio.Event
         self._exit_code = 0
-        self._copy_store: Callable[[Path], None] | None = None
+        self._copy_store: Callable[[Path, Callable[[], None]], None] | None = None
         """Copies the store; None if it is in memory."""
 
     async def run(self, clients: socket.socket, web: socket.socket) -> int:

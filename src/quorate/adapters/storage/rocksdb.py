@@ -180,7 +180,7 @@ class RocksDbEngine:
         except Exception as error:
             raise write_error(self._path, error) from error
 
-    def copy_to(self, directory: Path) -> None:
+    def copy_to(self, directory: Path, on_copied: Callable[[], None] = lambda: None) -> None:
         """Copy data and hints that are stored by now into the new `directory`, which is on the same file system.
 
         For a thread of its own, which must have returned before `close`. Raises `StorageError`.
@@ -192,7 +192,7 @@ class RocksDbEngine:
                 family.flush()  # So that the log, which has to be copied, is short.
             # An iterator keeps the tables of its moment.
             pins = [family.iter() for family in self._families]
-            copy_running_database(self._path / DATABASE_NAME, directory)
+            copy_running_database(self._path / DATABASE_NAME, directory, on_copied)
             del pins
         except StorageError:
             raise

@@ -21,6 +21,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -46,16 +47,27 @@ CHECK_TIMEOUT_S: Final = 600.0
 _CACHE_BYTES: Final = 8 * MIB
 
 
-def copy_running_database(database: Path, copy: Path) -> None:
-    """Copy the files of `database` into the new directory `copy`. Raises `StorageError`, `OSError`."""
+def copy_running_database(database: Path, copy: Path, on_copied: Callable[[], None] = lambda: None) -> None:
+    """Copy the files of `database` into the new directory `copy`. Raises `StorageError`, `OSError`.
+
+    `on_copied` is called when later writes can no longer get into the copy: before the slow check, if the list of
+    tables has not changed. If that check fails all the same, it is called again for the next attempt.
+    """
     problem = ""
     for _ in range(ATTEMPTS_MAX):
         shutil.rmtree(copy, ignore_errors=True)
         copy.mkdir()
         with suppress(FileNotFoundError):
             _copy_files(database, copy)
+            unchanged = all(
+                (database / one.name).stat().st_size == one.stat().st_size for one in copy.glob("MANIFEST-*")
+            )
+            if unchanged:
+                on_copied()
             problem = _complete(copy)
             if not problem:
+                if not unchanged:
+                    on_copied()
                 return
     raise StorageError(f"cannot copy the store in {database} while it is changing: {problem or 'files disappeared'}")
 

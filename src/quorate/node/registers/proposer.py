@@ -44,7 +44,7 @@ from quorate.core.registers import (
 )
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Failure, FailureKind, PutRequest
-from quorate.core.transactions import COMMIT, CONCLUDE, GUARD, PREPARE, WRITE
+from quorate.core.transactions import is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.request_outcomes import RequestOutcomes
@@ -75,7 +75,7 @@ def _applied(value: RegisterValue, request: Request) -> Result | Blocked:
 
 
 def _surely_writes(request: PutRequest) -> bool:
-    if request.step is not None and request.step.action != WRITE:
+    if not is_ordinary(request.step):
         return False
     return request.repeated or not (request.condition or request.changes or request.delete)
 
@@ -390,8 +390,7 @@ class RegisterOperation:
         delivery = request.delivery if isinstance(request, PutRequest) else None
         if delivery is not None and delivery.attempt and self._version > delivery.ring_version + 1:
             return Failure("unknown", FORGOTTEN)  # `conflicts` may have changed and changed back, which drops receipts.
-        step = request.step if isinstance(request, PutRequest) else None
-        if step is not None and self._bucket.converting and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE):
+        if self._bucket.converting and isinstance(request, PutRequest) and needs_lasting_marks(request.step):
             return _CONVERTING
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
             return _applied(value, request)

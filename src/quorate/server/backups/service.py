@@ -60,7 +60,7 @@ class BackupService:
         self,
         identity: Identity,
         node: Node,
-        copy_store: Callable[[Path], None],
+        copy_store: Callable[[Path, Callable[[], None]], None],
         copy: Path,
         scheduler: LoopScheduler,
     ) -> None:
@@ -146,14 +146,13 @@ class BackupService:
     def _write(self, written: _Written, writer: PartWriter) -> None:
         """In the part's own thread."""
 
-        def copy_store(copy: Path) -> None:
-            self._copy_store(copy)
+        def on_copied() -> None:
             if written.paused and not self._node.backup_pause.holds:
                 raise BackupFailed("transactions went on before this node had copied its store. Start another backup")
             written.pinned = True
 
         try:
-            writer.write(copy_store, self._copy)
+            writer.write(lambda copy: self._copy_store(copy, on_copied), self._copy)
         except QuorateError as error:
             written.problem = str(error)
             log.error("backup %s has failed on this node: %s", written.backup_id, error)

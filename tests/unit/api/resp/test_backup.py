@@ -25,6 +25,9 @@ class FakeBackups:
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((), reply)
 
+    def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
+        self._answer((stage,), reply)
+
     def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((folder, keep), reply)
 
