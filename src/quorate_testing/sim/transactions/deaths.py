@@ -12,6 +12,7 @@ from typing import Final
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.leftovers import progress
 
 CALLBACKS_MAX: Final = (12, 30, 60)
 ABSENCES_MS: Final = (50.0, 400.0, 1_500.0, 4_000.0)
@@ -28,6 +29,7 @@ class Deaths:
         self._mean_interval_ms = rng.choice((500.0, 1_000.0, 3_000.0))
         self._next_us = 0
         self._named = 0
+        self.counts: dict[str, int] = {}
 
     def on_transaction(self, number: int) -> None:
         """A request is about to reach node `number`."""
@@ -49,6 +51,8 @@ class Deaths:
             return
         blow, for_ms = fault.rng.choice(self._blows), fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
         others = [other for other in cluster.present() if other != number]
+        step = f"coordinator struck {progress(cluster, number)}"
+        self.counts[step] = self.counts.get(step, 0) + 1
         if blow == "pause":
             until_us = cluster.loop.now_us + int(1000 * for_ms)
             process.pause(until_us)

@@ -20,6 +20,7 @@ from quorate_testing.sim.swarm import choose
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.deaths import Deaths
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue
+from quorate_testing.sim.transactions.leftovers import leftovers
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.tuning import Tuning
 
@@ -54,7 +55,8 @@ class TransactionSimulation:
         self._changes = Changes(cluster, self._faults, streams)
         self._tuning = Tuning(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self.load.on_transaction = Deaths(self._faults, streams.stream("deaths"), options.faults).on_transaction
+        self._deaths = Deaths(self._faults, streams.stream("deaths"), options.faults)
+        self.load.on_transaction = self._deaths.on_transaction
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -95,7 +97,7 @@ class TransactionSimulation:
         for machine in self.cluster.machines.values():
             if machine.node is not None:
                 add_counts(sums, counters_of(machine.node))
-        for counts in (self._changes.counts, self._tuning.counts):
+        for counts in (self._changes.counts, self._tuning.counts, self._deaths.counts):
             add_counts(sums, counts)
         return dict(sorted(sums.items()))
 
@@ -131,8 +133,17 @@ class TransactionSimulation:
         self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
 
     def _judge(self) -> None:
+        if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
+            self._check_leftovers()
         for game in self.load.games:
             self._insist(lambda game=game: game.audit(self.load.table), f"{game.keys[:3]} cannot be read")  # type: ignore[misc]
+        self._check_leftovers()
+
+    def _check_leftovers(self) -> None:
+        try:
+            self.wait(lambda: not leftovers(self.cluster), "")
+        except Stuck:
+            self._violations.append(Violation("intent", f"still stored: {leftovers(self.cluster)[:3]}"))
 
     def _insist(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""
@@ -156,7 +167,7 @@ class TransactionSimulation:
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + step_us)
-            step_us = min(2 * step_us, 200_000)
+            step_us = min(2 * step_us, 500_000)
 
     def _is_steady(self) -> bool:
         cluster = self.cluster
