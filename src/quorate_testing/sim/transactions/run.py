@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from quorate.core.registers import is_being_written
 from quorate_testing.sim.changes import Changes
 from quorate_testing.sim.cluster import Cluster, add_counts, counters_of
 from quorate_testing.sim.faults.kinds import MEMBERSHIP
@@ -18,8 +20,9 @@ from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.swarm import choose
 from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.deaths import Deaths
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
 from quorate_testing.sim.transactions.leftovers import leftovers
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.tuning import Tuning
@@ -27,6 +30,10 @@ from quorate_testing.sim.tuning import Tuning
 LIMIT_MS: Final = 180_000
 """Of each wait for a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
+BACKUP_SHARE: Final = 0.3
+"""Of the seeds."""
+BACKUP_INTERVAL_S: Final = 2.5
+RESTORED: Final = "-restored"
 
 
 class TransactionSimulation:
@@ -57,6 +64,8 @@ class TransactionSimulation:
         self._operator = Operator(cluster)
         self._deaths = Deaths(self._faults, streams.stream("deaths"), options.faults)
         self.load.on_transaction = self._deaths.on_transaction
+        self._backs_up = self._rng.chance(BACKUP_SHARE)
+        self._backups: list[BackupRun] = []
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -124,9 +133,24 @@ class TransactionSimulation:
         if MEMBERSHIP in self._faults.enabled:
             self._changes.start()
         self._tuning.start()
+        for number in range(1, 1 + int(self.options.seconds / BACKUP_INTERVAL_S)) if self._backs_up else ():
+            at_ms = 1000 * BACKUP_INTERVAL_S * (number - self._rng.random())
+            self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
         self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
         for part in (self._changes, self._tuning, self.load, self._faults):
             part.stop()
+
+    def _begin_backup(self, name: str) -> None:
+        """With the next transaction, so that some are under way."""
+        scene, usual = self._faults.scene, self._deaths.on_transaction
+
+        def begin(number: int) -> None:
+            self.load.on_transaction = usual
+            usual(number)
+            if act := scene.occurrence(name):
+                self.loop.after_ms(act.rng.exponential(3.0), lambda: self._backups.append(BackupRun(scene, act)))
+
+        self.load.on_transaction = begin
 
     def _heal(self) -> None:
         self.wait(lambda: not self.load.under_way, "a request is never answered")
@@ -135,9 +159,27 @@ class TransactionSimulation:
     def _judge(self) -> None:
         if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
             self._check_leftovers()
-        for game in self.load.games:
-            self._insist(lambda game=game: game.audit(self.load.table), f"{game.keys[:3]} cannot be read")  # type: ignore[misc]
+        self._audit(self.load.table)
+        backups = [run.backup for run in self._backups if run.backup is not None]
+        if backups:  # Preferably one that has caught a transaction half-way.
+            self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
+
+    def _audit(self, table: Table, suffix: str = "") -> None:
+        for game in self.load.games:
+            self._insist(partial(game.audit, table), f"{game.keys[:3]} cannot be read", suffix)
+
+    def _restore(self, backup: Backup) -> None:
+        """Load the backup into new buckets, and check those."""
+        self._create_buckets(RESTORED)
+        for step in (self._operator.begin_restore, self._operator.restore):
+            for bucket in BUCKETS:
+                step(bucket + RESTORED, backup.restored(bucket))
+            self.wait(lambda: not self._operator.pending, "a restore does not end")
+        table = Table(self.load.table.now_us, backup.began_us)
+        self._audit(table, RESTORED)
+        self._violations += table.violations
+        self._faults.scene.note(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
 
     def _check_leftovers(self) -> None:
         try:

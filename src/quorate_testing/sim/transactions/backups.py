@@ -1,0 +1,114 @@
+"""Takes a backup of a simulated cluster under load and faults, in the stages of `quorate backup`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from quorate.core import intents
+from quorate.core.envelope import unpack
+from quorate.core.errors import DamagedRecord
+from quorate.core.keyspace import split_storage_key
+from quorate.core.merged_records import StoredRecord, merged_records
+from quorate.core.ports import Space
+from quorate.core.record_types import KeyName
+from quorate.core.ring.coverage import uncovered_partitions
+from quorate.node.node import Node
+from quorate_testing.sim.cluster import Cluster, Machine
+from quorate_testing.sim.faults.scene import Occurrence, Scene
+
+COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
+"""How far apart the nodes may make their copies."""
+DRAIN_LIMIT_MS: Final = 1_200
+
+
+class Backup(NamedTuple):
+    began_us: int
+    bodies: dict[KeyName, bytes]
+    """The merged records, with their intents."""
+
+    def restored(self, bucket: str) -> list[tuple[bytes, bytes]]:
+        """(key, body) of a bucket, as `quorate restore` sends them."""
+        return [
+            (key, intents.restored(key, body, self.bodies.get))
+            for (of_bucket, key), body in self.bodies.items()
+            if of_bucket == bucket.encode()
+        ]
+
+
+class BackupRun:
+    """One attempt. `backup` stays None if the command would have reported that writes may be missing."""
+
+    def __init__(self, scene: Scene, act: Occurrence) -> None:
+        self._scene = scene
+        self._act = act
+        self._cluster = cluster = scene.cluster
+        self._began_us = cluster.loop.now_us
+        self._ring = cluster.rings.newest.metadata
+        self._nodes: dict[int, Node] = {
+            number: machine.node
+            for number in cluster.awaited()
+            if (machine := cluster.machines[number]).node is not None and _can_copy(cluster, machine)
+        }
+        self._parts: dict[int, list[StoredRecord]] = {}
+        self._draining = len(self._nodes)
+        self.backup: Backup | None = None
+        scene.note(act, "backup", f"begins on {[*self._nodes]}")
+        for number, node in self._nodes.items():
+            self._at(number, 0.0, lambda node=node: node.backup_pause.drain(self._drained))  # type: ignore[misc]
+        self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze)
+
+    def _at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
+        """Do `step` in a node's process, unless that has ended or is paused: then the node has no part."""
+
+        def do() -> None:
+            machine = self._cluster.machines[number]
+            if machine.node is self._nodes.get(number) and _can_copy(self._cluster, machine):
+                step()
+            else:
+                self._nodes.pop(number, None)
+
+        self._cluster.loop.after_ms(delay_ms, do)
+
+    def _drained(self, _: None) -> None:
+        self._draining -= 1
+        if not self._draining and self._timeout.callback is not None:
+            self._timeout.cancel()
+            self._freeze()
+
+    def _freeze(self) -> None:
+        rng = self._act.rng
+        spread_ms = rng.choice(COPY_SPREADS_MS)
+        for number, node in self._nodes.items():
+            self._at(number, rng.random(), node.backup_pause.freeze)
+            self._at(number, 1.0 + spread_ms * rng.random(), lambda number=number: self._copy(number))  # type: ignore[misc]
+            self._at(number, 2.0 + spread_ms, node.backup_pause.end)
+        self._cluster.loop.after_ms(3.0 + spread_ms, self._finish)
+
+    def _copy(self, number: int) -> None:
+        part = self._parts[number] = []
+        for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items()):
+            with suppress(DamagedRecord):
+                part.append((key, unpack(key, stored)[2]))
+
+    def _finish(self) -> None:
+        nodes = self._nodes
+        unfilled = {number: node.filling.partitions for number, node in nodes.items()}
+        if (
+            self._cluster.ring.version != self._ring.ring.version
+            or any(node.backup_pause.lapsed for node in nodes.values())
+            or uncovered_partitions(self._ring, unfilled)
+        ):
+            self._scene.withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
+            return
+        merged = merged_records([self._parts[number] for number in nodes])
+        self.backup = Backup(self._began_us, {split_storage_key(key)[1:]: body for key, body in merged})
+        self._scene.note(self._act, "backup done", f"by {[*nodes]}")
+
+
+def _can_copy(cluster: Cluster, machine: Machine) -> bool:
+    """The copy of a disk that has lost or damaged records does not count."""
+    running = machine.process is not None and machine.process.paused_until_us <= cluster.loop.now_us
+    whole = not machine.votes_lost and not machine.damaged
+    return running and whole and machine.ready and machine.node is not None and machine.node.view.serves

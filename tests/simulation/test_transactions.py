@@ -1,0 +1,76 @@
+"""Transactions on several keys in the simulator: fixed seeds, and the coordinator's death after every single step."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.run import quiet_logs, run
+from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread
+from quorate_testing.sim.transactions.leftovers import leftovers, progress
+from quorate_testing.sim.transactions.run import TransactionSimulation
+
+OPTIONS = SimOptions(workload="transactions", seconds=10)
+USABLE_AGAIN_US = 2_000_000
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3, 4, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 41))])
+def test_a_seed_passes(seed: int) -> None:
+    assert run(seed, OPTIONS).violations == []
+
+
+def test_without_faults_every_request_has_a_known_outcome() -> None:
+    outcome = run(1, SimOptions(workload="transactions", seconds=5, faults=(), regions=1))
+    assert outcome.violations == []
+    assert outcome.operations["multi ok"] and outcome.operations["script ok"] and outcome.operations["sums checked"]
+    assert not [name for name in outcome.operations if name.endswith("unknown")]
+    assert "command failed" not in outcome.operations and "script failed" not in outcome.operations
+
+
+def test_a_seed_repeats_exactly() -> None:
+    options = SimOptions(workload="transactions", seconds=3)
+    assert run(7, options) == run(7, options)
+
+
+def _ask(simulation: TransactionSimulation, number: int, dialogue: Dialogue[Answer]) -> Answer:
+    answers: list[Answer] = []
+    simulation.load.converse(number, dialogue, answers.append)
+    while not answers:
+        simulation.loop.run_until(simulation.loop.now_us + 5_000)
+    return answers[0]
+
+
+@pytest.mark.parametrize("power", [False, True], ids=["killed", "without power"])
+def test_keys_are_whole_and_usable_within_two_seconds_whenever_the_coordinator_dies(power: bool) -> None:
+    options = SimOptions(workload="transactions", faults=(), nodes=5, regions=1, durability="fsync")
+    simulation, keys, steps = TransactionSimulation(1, options), spread("counter", 3), Counter[str]()
+    cluster, table = simulation.cluster, simulation.load.table
+    end: Callable[[int], object] = cluster.lose_power if power else cluster.kill
+    count, died_us = 0, 0
+
+    def die() -> None:
+        nonlocal died_us
+        died_us = simulation.loop.now_us
+        steps[progress(cluster, 1)] += 1
+        end(1)
+
+    with quiet_logs():
+        simulation.boot()
+        for callbacks in range(1, 60):
+            process = cluster.machines[1].process
+            assert process is not None
+            process.light_fuse(callbacks, die)
+            first = _ask(simulation, 1, table.multi([("INCR", key) for key in keys]))
+            simulation.wait(lambda: not cluster.machines[1].up, "the coordinator does not die")
+            while not (second := _ask(simulation, 2, table.multi([("INCR", key) for key in keys]))).ok:
+                assert second.outcome == "failed" and simulation.loop.now_us - died_us <= USABLE_AGAIN_US
+            assert simulation.loop.now_us - died_us <= USABLE_AGAIN_US, callbacks
+            assert second.value in ([[count + 2] * 3] if first.ok else [[count + 1] * 3, [count + 2] * 3]), callbacks
+            count = second.value[0]
+            cluster.start(1)
+            simulation.wait(lambda: cluster.whole() and not cluster.filling(), "the coordinator does not return")
+        simulation.wait(lambda: not leftovers(cluster), "intents or marks stay")
+    assert {"before the commit", "after the commit", "with only marks left"} <= set(steps)
