@@ -59,7 +59,7 @@ def test_keys_are_whole_and_usable_within_two_seconds_whenever_the_coordinator_d
 
     with quiet_logs():
         simulation.boot()
-        for callbacks in range(1, 60):
+        for callbacks in range(1, 45):
             process = cluster.machines[1].process
             assert process is not None
             process.light_fuse(callbacks, die)

@@ -177,7 +177,14 @@ class TransactionTrial:
         """(exit code, output, errors) of a command."""
         cluster = self._cluster
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "quorate.cli.main", *arguments, "--node", cluster.addresses()[self._rng.below(NODES)]),
+            *(
+                sys.executable,
+                "-m",
+                "quorate.cli.main",
+                *arguments,
+                "--node",
+                cluster.addresses()[self._rng.below(NODES)],
+            ),
             env={**os.environ, "QUORATE_PASSWORD": cluster.password},
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,

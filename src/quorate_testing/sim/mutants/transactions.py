@@ -76,7 +76,9 @@ def reads_ignore_intents(patches: Patches) -> None:
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
         result = genuine(value, request)
-        return value.apply(request) if isinstance(result, intents.Blocked) and isinstance(request, PutRequest) else result
+        return (
+            value.apply(request) if isinstance(result, intents.Blocked) and isinstance(request, PutRequest) else result
+        )
 
     genuine = patches.replace(intents, "apply", apply)
 
@@ -131,7 +133,10 @@ def nothing_is_recovered_in_the_background(patches: Patches) -> None:
 
 @mutant("A restore discards all intents, also those of committed transactions.", ("backup",), OPTIONS, WHY)
 def a_restore_discards_all_intents(patches: Patches) -> None:
-    genuine = patches.replace(intents, "restored", lambda key, body, body_of: genuine(key, body, lambda name: None))
+    def restored(key: bytes, body: bytes, body_of: Any) -> Any:
+        return genuine(key, body, lambda name: None)
+
+    genuine = patches.replace(intents, "restored", restored)
 
 
 @mutant("Transactions go on while the nodes copy their stores.", ("backup",), OPTIONS, WHY)

@@ -125,7 +125,13 @@ class TransactionSimulation:
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
             self._operator.set_bucket(bucket + suffix, conflicts="none")
-            self.wait(lambda: not self._operator.pending and self._is_steady(), "a bucket is never created")
+            self._await_orders()
+
+    def _await_orders(self) -> None:
+        try:
+            self.wait(lambda: not self._operator.pending and self._is_steady(), "an order is never done")
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
 
     def _disturb(self) -> None:
         self.load.start()
@@ -172,10 +178,11 @@ class TransactionSimulation:
     def _restore(self, backup: Backup) -> None:
         """Load the backup into new buckets, and check those."""
         self._create_buckets(RESTORED)
-        for step in (self._operator.begin_restore, self._operator.restore):
-            for bucket in BUCKETS:
-                step(bucket + RESTORED, backup.restored(bucket))
-            self.wait(lambda: not self._operator.pending, "a restore does not end")
+        self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
+        self._await_orders()
+        for bucket in BUCKETS:
+            self._operator.restore(bucket + RESTORED, backup.restored(bucket))
+        self._await_orders()
         table = Table(self.load.table.now_us, backup.began_us)
         self._audit(table, RESTORED)
         self._violations += table.violations
