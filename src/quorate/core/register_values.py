@@ -183,7 +183,7 @@ class RegisterValue:
             self.record, self.dot = shortened(write.result()), write.dot
         else:
             value = before.siblings[-1]
-            kind = kind_of(expiry_ms, bool(expiry_ms or self._rules.ttl_ms))
+            kind = kind_of(expiry_ms, True) if expiry_ms or value.expiry_ms or self._rules.ttl_ms else value.kind
             self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
         return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
 

@@ -78,7 +78,7 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         if ttl_ms > 0:
             return VALUE, now_ms + ttl_ms
         if not ttl_ms:
-            return (LIFETIME_CHANGED if bucket_ttl_ms else VALUE), 0
+            return LIFETIME_CHANGED, 0
         return (BY_BUCKET if level > 1 else VALUE), (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN

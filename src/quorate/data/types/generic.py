@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from quorate.core.cells import COUNTER, EXPIRY, TYPE_NAMES, assigned_again
 from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, WITHDRAW, Change
 from quorate.core.errors import CallerError
-from quorate.core.record import Context
+from quorate.core.record import VALUE, Context
 from quorate.core.store import GetResult, PutRequest
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET, string_put
+from quorate.data.lifetimes import BUCKET, NEVER, string_put
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.types import strings
 
@@ -86,6 +86,8 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
 def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
     """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
     expiry_ms = found.own_expiry_ms
+    if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
+        expiry_ms = BUCKET
     if expiry_ms == BUCKET and source[0] != target[0] and not session.store.bucket_properties(target[0]).ttl:
         # The source bucket's ttl was to end this value, and no ttl takes its place.
         expiry_ms = (found.collection or found.siblings[-1]).expiry_ms or BUCKET
@@ -99,6 +101,12 @@ def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: 
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
     return PutRequest(*target, changes=tuple(changes))
+
+
+def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bool:
+    """True for a string that was put without a lifetime, in the form of feature level 1, into a bucket without one."""
+    is_plain = bool(found.siblings) and found.siblings[-1].kind == VALUE
+    return is_plain and not session.store.bucket_properties(key[0]).ttl
 
 
 def _withdrawn(found: GetResult) -> tuple[Change, ...]:

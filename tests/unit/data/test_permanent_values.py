@@ -1,0 +1,47 @@
+"""A value that a user has made permanent never starts to expire. All others follow their bucket's `ttl`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.cluster_client import ClusterClient, server_of
+from tests.unit.small_cluster import SmallCluster
+
+
+def client_of(conflicts: str, level: int) -> ClusterClient:
+    """Of a cluster with the buckets `b`, and `timed`, which has a `ttl`."""
+    cluster = SmallCluster(level=level)
+    client = ClusterClient(cluster, server_of(cluster, 1))
+    client.call("KV.BUCKET", "b", f"conflicts={conflicts}")
+    client.call("KV.BUCKET", "timed", f"conflicts={conflicts}", "ttl=50")
+    cluster.world.run(2_000)
+    return client
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize(
+    ("writes", "ttl"),
+    [
+        ("SET b:k 1", 50),
+        ("SET b:k 1; PERSIST b:k", 50),
+        ("SET b:k 1 EX 9; PERSIST b:k", -1),
+        ("KV.PUT b:k 1 TTL 0", -1),
+    ],
+)
+def test_a_ttl_that_is_set_later_spares_permanent_values(conflicts: str, writes: str, ttl: int) -> None:
+    client = client_of(conflicts, 2)
+    for line in (*writes.split("; "), "KV.BUCKET b ttl=50", "INCR b:k"):
+        client.call(*line.split())
+    assert client.call("TTL", "b:k") == ttl
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize(("writes", "ttl"), [("SET b:k 1", 50), ("SET b:k 1 EX 9; PERSIST b:k", -1)])
+def test_a_renamed_value_gets_the_ttl_of_its_new_bucket_unless_it_is_permanent(
+    level: int, conflicts: str, writes: str, ttl: int
+) -> None:
+    client = client_of(conflicts, level)
+    for line in (*writes.split("; "), "RENAME b:k timed:k"):
+        client.call(*line.split())
+    assert client.call("TTL", "timed:k") == ttl
