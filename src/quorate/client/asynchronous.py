@@ -228,30 +228,37 @@ class Bucket:
     ) -> Any:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
         time = UpdateTime(monotonic() * 1000, commands.check_timeout(total_ms), timeout_ms is None)
-        while True:
-            left_ms = time.left_ms(monotonic() * 1000)
-            command = commands.get_command(self._name, key, None)
-            got = got_of_reply(await self._calls.execute(command, self._name, left_ms), self._codec)
-            time.waited(command.waited_ms)
-            left_ms = time.left_ms(monotonic() * 1000)
-            value = commands.changed(change(merged_value(got, merge)))
-            try:
-                await self._replace(key, value, got.context, ttl, left_ms, timeout_ms is None)
-                return value
-            except ConditionNotMet as error:
-                pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
-                if not pause_ms:
-                    raise always_outrun(error) from None
-            await asyncio.sleep(pause_ms / 1000)
+        with time.on_key(commands.name_of(self._name, key)):
+            while True:
+                command = commands.get_command(self._name, key, None)
+                try:
+                    reply = await self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
+                except Unavailable:
+                    if time.blames_crowd(monotonic() * 1000):
+                        continue
+                    raise
+                got = got_of_reply(reply, self._codec)
+                time.waited(command.waited_ms)
+                value = commands.changed(change(merged_value(got, merge)))
+                try:
+                    await self._replace(key, value, got.context, ttl, time)
+                    return value
+                except ConditionNotMet as error:
+                    pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
+                    if not pause_ms:
+                        raise always_outrun(error) from None
+                    await asyncio.sleep(pause_ms / 1000)
+                except Unavailable:
+                    if not time.blames_crowd(monotonic() * 1000):
+                        raise
 
-    async def _replace(
-        self, key: Key, value: Any, context: str, ttl: int | None, timeout_ms: float, patient: bool
-    ) -> None:
-        """The write of an update. If it is `patient` and timed out on a key that takes writes, it gets more time."""
+    async def _replace(self, key: Key, value: Any, context: str, ttl: int | None, time: UpdateTime) -> None:
+        """The write of an update. If it has timed out behind other writes of the key, it is repeated with more time."""
+        timeout_ms = time.left_ms(monotonic() * 1000)
         try:
             await self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
         except OutcomeUnknown as error:
-            if not (patient and await self._has_changed(key, context)):
+            if not (time.blames_crowd(monotonic() * 1000) or (time.renews and await self._has_changed(key, context))):
                 raise
             await error.retry(max(timeout_ms, CONTENDED_REQUEST_MS))
 

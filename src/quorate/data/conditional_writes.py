@@ -29,7 +29,8 @@ class Condition(NamedTuple):
 
 async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
     """Do all writes, in order, if all conditions hold. Returns the indexes of the conditions that do not."""
-    keys = list(dict.fromkeys([one.key for one in conditions] + [(one.bucket, one.key) for one in writes]))
+    # Sorted, because the runner batches transactions with equal lists of keys.
+    keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     _check(session, keys)
     for write in writes:
         session.database.check_value(write.value)
@@ -59,6 +60,8 @@ def _check(session: Session, keys: Sequence[Key]) -> None:
     if len(keys) > ISOLATED_KEYS_MAX:
         raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
     require_no_conflicts(session.store, keys, "transactions need", INTERLEAVED)
+    if len(keys) > 1 and not session.spans(keys):
+        raise CallerError("transactions on several keys need feature level 2; run `quorate level raise`")
 
 
 async def _holds(inside: Session, condition: Condition) -> bool:

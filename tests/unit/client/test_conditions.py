@@ -70,3 +70,23 @@ def test_an_update_that_others_are_always_faster_than_ends(play) -> None:
         assert seen == list(range(len(seen))) and 3 < len(seen) < 30, "each value once, with pauses"
 
     play(scenario)
+
+
+@pytest.mark.parametrize("timeout_ms", [None, 300])
+def test_an_update_outlasts_the_clients_limit_while_others_succeed_unless_it_has_its_own(play, timeout_ms) -> None:
+    async def scenario(db: Any, cluster: FakeCluster) -> None:
+        (node,) = cluster.nodes
+        seen: list[int] = []
+        node.script = lambda arguments: (
+            got(f"c{len(seen)}", (b"1", "application/json", NOW_MS))
+            if arguments[0] == b"KV.GET" or (arguments[0] == b"KV.PUT" and len(seen) < 12)
+            else None
+        )
+        update = db.bucket("names").update("k", lambda value: seen.append(value) or value, timeout_ms=timeout_ms)
+        if timeout_ms is None:
+            assert await update == 1
+        else:
+            with pytest.raises(ConditionNotMet):
+                await update
+
+    play(scenario)

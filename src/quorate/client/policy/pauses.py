@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from quorate.core.errors import ConditionNotMet
@@ -83,12 +85,32 @@ class UpdateTime:
     """The time of an update. Unless the call has its own limit, that starts again whenever another client succeeds."""
 
     def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
+        self.renews = renews
         self._total_ms = total_ms
         self._began_ms = now_ms
         self._renews_until_ms = now_ms + CONTENTION_PATIENCE_MS if renews else now_ms
         self._pauses = contention_pauses(now_ms + total_ms * UPDATE_ATTEMPTS_SHARE)
         self._crowding = _Crowding(now_ms)
+        self._crowded = False
         self._context: str | None = None
+        """What the key had at the last conflict. None: there was none."""
+
+    @contextmanager
+    def on_key(self, name: bytes) -> Iterator[None]:
+        """While the update runs: note whether another one in this process uses the same key."""
+        self._crowded = _updating.setdefault(name, self) is not self
+        try:
+            yield
+        finally:
+            if _updating.get(name) is self:
+                del _updating[name]
+
+    def blames_crowd(self, now_ms: float) -> bool:
+        """A first attempt was not done in time. True, once, if other updates may be the cause: then it has more."""
+        if not self._crowded or self._context is not None or now_ms >= self._renews_until_ms:
+            return False
+        self._context = ""
+        return True
 
     def left_ms(self, now_ms: float) -> float:
         """The time limit of the next request."""
@@ -107,6 +129,10 @@ class UpdateTime:
         self._context, self._began_ms = context, now_ms
         self._pauses.deadline_ms = now_ms + self._total_ms * UPDATE_ATTEMPTS_SHARE
         return self._crowding.pause_ms(now_ms, self._pauses.next_ms(now_ms) or CONTENTION_DELAY_MIN_MS)
+
+
+_updating: Final[dict[bytes, UpdateTime]] = {}
+"""The name of a key → one of this process's updates of it. It only affects patience, so it needs no lock."""
 
 
 class TransactionTime:

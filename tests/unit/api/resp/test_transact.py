@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from tests.unit.fake_transactions import allow_transactions
 from tests.unit.resp_session import Session
+from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, SHOP
 
 
 def a_session(**options: object) -> Session:
     session = Session(**options)
-    for bucket in (b"carts", b"catalog", b"payroll"):
-        session.store.set_bucket(bucket, {"conflicts": "none"}, lambda _: None)
+    allow_transactions(session.store, b"carts", b"catalog", b"payroll")
     return session
 
 
@@ -24,6 +25,24 @@ def test_a_conflict_writes_nothing_and_returns_what_the_keys_hold() -> None:
     assert session.call("EXISTS", "carts:b") == 0
     assert session.raw("KV.TRANSACT", "IF", "carts:a", new, *writes) == b"+OK\r\n"
     assert (session.call("MGET", "carts:a", "carts:b"), session.call("TTL", "carts:b")) == ([None, b"x"], 60)
+
+
+def test_feature_level_1_refuses_several_keys() -> None:
+    client = TransactionCluster(level=1).client(1)
+    put = ("PUT", "b:x", "1", "", -1)
+    assert "quorate level raise" in str(client.call("KV.TRANSACT", *put, "IF", "b:y", ""))
+    assert client.call("GET", "b:x") is None
+    assert client.call("KV.TRANSACT", *put) == b"OK"
+
+
+def test_of_two_that_read_both_keys_and_write_one_each_only_one_commits() -> None:
+    cluster = TransactionCluster()
+    clients = [cluster.client(1), cluster.client(2)]
+    conditions = [word for key in ("b:x", "c:y") for word in ("IF", key, clients[0].call("KV.PUT", key, "1"))]
+    for client, key in zip(clients, ("b:x", "c:y"), strict=True):
+        client.send(("KV.TRANSACT", *conditions, "DEL", key))
+    refused = [reply for client in clients if (reply := client.reply()) != b"OK"]
+    assert refused == [[clients[0].call("KV.GET", key) for key in ("b:x", "c:y")]]
 
 
 @pytest.mark.parametrize(

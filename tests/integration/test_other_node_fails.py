@@ -1,0 +1,72 @@
+"""Redis clients of the surviving nodes get no error when another node fails, and each of their writes counts once."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+from time import monotonic, sleep
+
+import pytest
+import redis
+
+from tests.conftest import Cluster
+
+pytestmark = pytest.mark.integration
+
+WORKERS = 12
+ROUNDS = 12
+SCRIPT = "return redis.call('INCR', KEYS[1])"
+
+
+def work(client: redis.Redis, worker: int, under_way: Event) -> None:
+    """Each reply is checked: a write that was lost or applied twice changes it."""
+    for done in range(ROUNDS):
+        if done == 2:
+            under_way.set()
+        item, name = b"%d" % done, f"safe:{worker}"
+        assert client.incr(f"{name}:count") == done + 1
+        assert client.rpush(f"{name}:queue", item) == 1
+        assert client.blpop([f"{name}:queue"], 1) == (f"{name}:queue".encode(), item)
+        assert client.sadd(f"{name}:set", item) == 1
+        assert client.getset(f"{name}:last", item) == (b"%d" % (done - 1) if done else None)
+        assert client.set(f"{name}:once{done}", item, nx=True)
+        assert client.expire(f"{name}:once{done}", 100, nx=True)
+        assert client.get(f"{name}:once{done}") == item
+        assert client.delete(f"{name}:once{done}") == 1
+        assert client.eval(SCRIPT, 1, f"{name}:script") == done + 1
+        client.incr("safe:shared")
+
+
+def wait_until_it_serves(client: redis.Redis) -> None:
+    deadline = monotonic() + 30
+    while True:
+        try:
+            client.get("safe:shared")
+            return
+        except redis.ResponseError:
+            if monotonic() > deadline:
+                raise
+            sleep(0.05)
+
+
+@pytest.mark.parametrize("fault", ["kill", "stop", "terminate"])
+def test_no_error_and_exact_totals(cluster: Cluster, fault: str) -> None:
+    assert cluster.cli("bucket", "set", "safe", "conflicts=none").returncode == 0
+    clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]
+    under_way = Event()
+    with clients[0], clients[1], ThreadPoolExecutor(WORKERS) as pool:
+        workers = [pool.submit(work, clients[worker % 2], worker, under_way) for worker in range(WORKERS)]
+        for worker in workers:
+            worker.add_done_callback(lambda _: under_way.set())
+        assert under_way.wait(60)
+        getattr(cluster.node(3), fault)()
+        for worker in workers:
+            worker.result()
+        if fault == "stop":
+            cluster.node(3).cont()  # It finds the first attempts in its sockets.
+        else:
+            cluster.restart(3)
+        with redis.Redis.from_url(f"redis://{cluster.address(3)}") as returned:
+            wait_until_it_serves(returned)
+            assert returned.get("safe:shared") == b"%d" % (WORKERS * ROUNDS)
+            assert [returned.get(f"safe:{worker}:count") for worker in range(WORKERS)] == [b"%d" % ROUNDS] * WORKERS
