@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from quorate.core.registers import is_being_written
 from quorate_testing.sim.changes import Changes
 from quorate_testing.sim.cluster import Cluster, add_counts, counters_of
 from quorate_testing.sim.faults.kinds import MEMBERSHIP
@@ -18,14 +20,20 @@ from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.swarm import choose
 from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.deaths import Deaths
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
+from quorate_testing.sim.transactions.leftovers import leftovers
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.tuning import Tuning
 
 LIMIT_MS: Final = 180_000
 """Of each wait for a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
+BACKUP_SHARE: Final = 0.3
+"""Of the seeds."""
+BACKUP_INTERVAL_S: Final = 2.5
+RESTORED: Final = "-restored"
 
 
 class TransactionSimulation:
@@ -54,7 +62,10 @@ class TransactionSimulation:
         self._changes = Changes(cluster, self._faults, streams)
         self._tuning = Tuning(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self.load.on_transaction = Deaths(self._faults, streams.stream("deaths"), options.faults).on_transaction
+        self._deaths = Deaths(self._faults, streams.stream("deaths"), options.faults)
+        self.load.on_transaction = self._deaths.on_transaction
+        self._backs_up = self._rng.chance(BACKUP_SHARE)
+        self._backups: list[BackupRun] = []
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -95,7 +106,7 @@ class TransactionSimulation:
         for machine in self.cluster.machines.values():
             if machine.node is not None:
                 add_counts(sums, counters_of(machine.node))
-        for counts in (self._changes.counts, self._tuning.counts):
+        for counts in (self._changes.counts, self._tuning.counts, self._deaths.counts):
             add_counts(sums, counts)
         return dict(sorted(sums.items()))
 
@@ -114,7 +125,13 @@ class TransactionSimulation:
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
             self._operator.set_bucket(bucket + suffix, conflicts="none")
-            self.wait(lambda: not self._operator.pending and self._is_steady(), "a bucket is never created")
+            self._await_orders()
+
+    def _await_orders(self) -> None:
+        try:
+            self.wait(lambda: not self._operator.pending and self._is_steady(), "an order is never done")
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
 
     def _disturb(self) -> None:
         self.load.start()
@@ -122,17 +139,60 @@ class TransactionSimulation:
         if MEMBERSHIP in self._faults.enabled:
             self._changes.start()
         self._tuning.start()
+        for number in range(1, 1 + int(self.options.seconds / BACKUP_INTERVAL_S)) if self._backs_up else ():
+            at_ms = 1000 * BACKUP_INTERVAL_S * (number - self._rng.random())
+            self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
         self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
         for part in (self._changes, self._tuning, self.load, self._faults):
             part.stop()
+
+    def _begin_backup(self, name: str) -> None:
+        """With the next transaction, so that some are under way."""
+        scene, usual = self._faults.scene, self._deaths.on_transaction
+
+        def begin(number: int) -> None:
+            self.load.on_transaction = usual
+            usual(number)
+            if act := scene.occurrence(name):
+                self.loop.after_ms(act.rng.exponential(3.0), lambda: self._backups.append(BackupRun(scene, act)))
+
+        self.load.on_transaction = begin
 
     def _heal(self) -> None:
         self.wait(lambda: not self.load.under_way, "a request is never answered")
         self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
 
     def _judge(self) -> None:
+        if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
+            self._check_leftovers()
+        self._audit(self.load.table)
+        backups = [run.backup for run in self._backups if run.backup is not None]
+        if backups:  # Preferably one that has caught a transaction half-way.
+            self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
+        self._check_leftovers()
+
+    def _audit(self, table: Table, suffix: str = "") -> None:
         for game in self.load.games:
-            self._insist(lambda game=game: game.audit(self.load.table), f"{game.keys[:3]} cannot be read")  # type: ignore[misc]
+            self._insist(partial(game.audit, table), f"{game.keys[:3]} cannot be read", suffix)
+
+    def _restore(self, backup: Backup) -> None:
+        """Load the backup into new buckets, and check those."""
+        self._create_buckets(RESTORED)
+        self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
+        self._await_orders()
+        for bucket in BUCKETS:
+            self._operator.restore(bucket + RESTORED, backup.restored(bucket))
+        self._await_orders()
+        table = Table(self.load.table.now_us, backup.began_us)
+        self._audit(table, RESTORED)
+        self._violations += table.violations
+        self._faults.scene.note(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
+
+    def _check_leftovers(self) -> None:
+        try:
+            self.wait(lambda: not leftovers(self.cluster), "")
+        except Stuck:
+            self._violations.append(Violation("intent", f"still stored: {leftovers(self.cluster)[:3]}"))
 
     def _insist(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""
@@ -156,7 +216,7 @@ class TransactionSimulation:
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + step_us)
-            step_us = min(2 * step_us, 200_000)
+            step_us = min(2 * step_us, 500_000)
 
     def _is_steady(self) -> bool:
         cluster = self.cluster
