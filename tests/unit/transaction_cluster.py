@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from quorate.core.buckets import BucketProperties
@@ -75,17 +76,24 @@ class TransactionCluster(MembershipCluster):
 
     def stop_before(self, node: int, action: int) -> list[Callable[[], None]]:
         """The node keeps its steps with this action to itself. Calling what the list collects sends them late."""
-        coordinator, kept = self.nodes[node].coordinator, list[Callable[[], None]]()
-        put = coordinator.put
+        put, kept = self.nodes[node].put, list[Callable[[], None]]()
 
-        def keep(request: PutRequest, reply: Any, remaining_ms: int = 0, caught_up: bool = False) -> None:
-            if request.step is not None and request.step.action == action and not remaining_ms:
+        def keep(request: PutRequest, reply: Any) -> None:
+            if request.step is not None and request.step.action == action:
                 kept.append(lambda: put(request, reply))
             else:
-                put(request, reply, remaining_ms, caught_up)
+                put(request, reply)
 
-        coordinator.put = keep  # type: ignore[method-assign]
+        self.send_steps_by(node, keep)
         return kept
+
+    def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
+        """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
+        committer: Any = self.nodes[node].transactions()
+        coordinator = self.nodes[node].coordinator
+        committer._coordinator = SimpleNamespace(
+            put=put, view=coordinator.view, ports=coordinator.ports, peers=coordinator.peers
+        )
 
     def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
         """Kill the coordinator of a transaction just before that step."""

@@ -56,7 +56,8 @@ class Attempts:
         self._database.store.count("transaction_retries")
         self.take_ticket()
         # The first retries go immediately. Later ones are probably waiting for a node to be replaced.
-        await self._session.pause(self._database.random() * max(0, self.lost_races - 2))
+        delay_ms = self._database.random() * max(0, self.lost_races - 2) if self._ticket else 0
+        await self._session.pause(delay_ms)
 
     async def read(self, key: Key, among: int) -> GetResult:
         """`among`: how many keys this attempt reads."""

@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 BACKOFF_MS: Final = 8
 """Between two attempts of proposers that outbid each other, at first and at random."""
 BACKOFF_MAX_MS: Final = 200
+OUTBID_WAIT_MS: Final = 30
+"""How long an outbid proposer still waits for the remaining replicas."""
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
@@ -285,6 +287,8 @@ class RegisterOperation:
             return
         self._awaited.remove(member)
         self._outbid = max(self._outbid, message.promised)
+        if message.promised != NO_BALLOT:
+            self._give_up_phase_later()
         self._look_at_others()
 
     def _register_in(self, message: RegisterReply) -> Register | None:
@@ -469,6 +473,16 @@ class RegisterOperation:
                 self._begin()
 
         return again
+
+    def _give_up_phase_later(self) -> None:
+        """A replica has refused the ballot. The others may still make a majority, unless they have stopped."""
+        coordinator, number = self._coordinator, self._id
+
+        def give_up() -> None:
+            if number == self._id and self._requests:
+                self._retry_later()
+
+        coordinator.ports.scheduler.call_later(OUTBID_WAIT_MS + coordinator.peers.patience_ms(self._others), give_up)
 
     def _retry_later(self) -> None:
         """Another proposer is at work: give it time to finish, which takes two round trips."""

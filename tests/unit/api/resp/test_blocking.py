@@ -219,8 +219,8 @@ def test_an_element_is_not_taken_while_its_reply_could_not_leave() -> None:
 
 
 def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second and the third pop wait for the first, and then share a run."""
-    clients = Clients(3)
+    """The second and the third pop wait for the first, and then share a run. At level 1, that cannot be atomic."""
+    clients = Clients(3, level=1)
     workers, producer = [clients.client() for _ in range(3)], clients.client(2)
     producer.together(("RPUSH", "high", 1, 2), ("RPUSH", "low", 3))
     on_first_write(clients, monkeypatch, lambda: None, None, (Failure("unavailable", "no quorum"), False))

@@ -63,6 +63,14 @@ def test_moved_jobs_are_neither_lost_nor_repeated(level: int) -> None:
     assert sorted(cluster.client(2).call("LRANGE", "c:doing", 0, -1)) == jobs
 
 
+def test_blocking_pops_on_several_keys_take_each_element_once(cluster: TransactionCluster) -> None:
+    cluster.client(1).multi([["RPUSH", "b:high", *range(10)], ["RPUSH", "c:low", *range(10, 30)]])
+    replies = rounds(cluster, 5, *[[["BLPOP", "b:high", "c:low", 0]]] * 6)
+    taken = [[int(element) for _, element in found] for found in replies]
+    assert sorted(element for found in taken for element in found) == list(range(30))
+    assert all(found == sorted(found) for found in taken)
+
+
 def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionCluster) -> None:
     keys = ["b:1", "b:2", "c:3"]
     writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]

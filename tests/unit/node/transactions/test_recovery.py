@@ -83,17 +83,16 @@ def test_a_read_does_not_abort_a_stalled_commit(cluster: TransactionCluster) -> 
 
 @pytest.mark.parametrize("arrives", [False, True])
 def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster, arrives: bool) -> None:
-    coordinator, lost = cluster.nodes[1].coordinator, list[PutRequest]()
-    put, unknown = coordinator.put, Failure("unknown", "no answer")
+    put, lost, unknown = cluster.nodes[1].put, list[PutRequest](), Failure("unknown", "no answer")
 
-    def lose_first_commit(request: PutRequest, reply: Any, *more: Any) -> None:
+    def lose_first_commit(request: PutRequest, reply: Any) -> None:
         if lost or request.step is None or request.step.action != COMMIT:
-            put(request, reply, *more)
+            put(request, reply)
             return
         lost.append(request)
         put(request, lambda _: reply(unknown)) if arrives else reply(unknown)
 
-    coordinator.put = lose_first_commit  # type: ignore[method-assign, assignment]
+    cluster.send_steps_by(1, lose_first_commit)
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
     cluster.call(lambda reply: put(lost[0], reply))
     assert cluster.client(2).call("MGET", "b:x", "c:y") == BOTH
@@ -137,7 +136,6 @@ def test_a_change_of_conflicts_finishes_transactions_first(
     client.call("MSET", "b:data", 1, "c:data", 1)
     cluster.client(1).send_multi(TRANSFER)
     cluster.run_until(lambda: bool(kept))
-    del cluster.nodes[1].coordinator.put
     client.call("KV.BUCKET", bucket, "conflicts=siblings")
     cluster.run_until(
         lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values())

@@ -146,7 +146,7 @@ class BlockedPop:
                 continue
             if not self._may_take():
                 return self._refusal
-            if call.workspace.has_written_other_than(key):
+            if not call.spans(self._keys) and call.workspace.has_written_other_than(key):
                 return _AGAIN
             await queues.take(call, element)
             self._taken = element
