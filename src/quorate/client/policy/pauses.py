@@ -98,7 +98,9 @@ class UpdateTime:
     @contextmanager
     def on_key(self, name: bytes) -> Iterator[None]:
         """While the update runs: note whether another one in this process uses the same key."""
-        self._crowded = _updating.setdefault(name, self) is not self
+        first = _updating.setdefault(name, self)
+        if first is not self:
+            self._crowded = first._crowded = True
         try:
             yield
         finally:

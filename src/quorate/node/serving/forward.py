@@ -163,7 +163,8 @@ class ForwardOperation:
             coordinator.peers.detector.on_timeout(self.target, now_ms - self.sent_ms, now_ms)
         remaining_ms = self._remaining_ms()
         last_third = remaining_ms < 1.5 * self.attempt_ms
-        if remaining_ms <= 0 or (last_third and self._may_be_taken_over() and self._may_retry()):
+        takes_over = (last_third and self._may_be_taken_over()) or self._is_next_proposer()
+        if remaining_ms <= 0 or (takes_over and self._may_retry()):
             self._give_up()
         elif self._may_be_repeated() and self.candidates and self._may_retry():
             self.coordinator.peers.requests.remind(self.id, min(self.attempt_ms, remaining_ms))
@@ -179,6 +180,16 @@ class ForwardOperation:
 
     def _has_delivery(self) -> bool:
         return isinstance(self.request, PutRequest) and self.request.delivery is not None
+
+    def _is_next_proposer(self) -> bool:
+        """True if the other nodes will send their repeats here. Two proposers would outbid each other."""
+        coordinator, request = self.coordinator, self.request
+        if not (self._has_delivery() and self.placement.coordinates and self.candidates) or coordinator.fence.reason:
+            return False
+        partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
+        own = coordinator.ports.number
+        first = next((member for member in self.placement.replicas if member in (own, self.candidates[0])), 0)
+        return first == own and partition not in coordinator.filling.partitions
 
     def _in_doubt(self) -> None:
         """The target may be doing it, or have done it: whoever does it from now on repeats it."""
@@ -206,7 +217,7 @@ class ForwardOperation:
         return isinstance(self.request, PutRequest) and self.request.operation != 0 and not self.homes_only
 
     def _retry_or_give_up(self, failure: Failure | None = None) -> None:
-        if self._may_be_repeated() and self.candidates:
+        if self._may_be_repeated() and self.candidates and not self._is_next_proposer():
             self._next_target()
         elif failure is None or self._may_be_taken_over():
             self._give_up()
