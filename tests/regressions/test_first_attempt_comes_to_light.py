@@ -75,7 +75,7 @@ def test_a_coordinator_that_missed_the_retry_is_told_that_it_ended(later: bytes 
     for member in (first, fallback, other):
         cluster.cut(second, member)
     del cluster.delay_ms[third]
-    assert isinstance(cluster.put(first, b"k", b"one", operation=OPERATION, repeated=True), PutResult)
+    assert isinstance(cluster.put(first, b"k", b"one", operation=OPERATION, repeated=True, age_ms=10), PutResult)
     cluster.kill(fallback)
     cluster.kill(other)
     cluster.cut_links -= {(first, second), (second, first)}

@@ -33,7 +33,7 @@ class LaterIsFaster:
         self._turns = 200
         self._refused = refused
 
-    async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+    async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         self._turns -= 1
         for _ in range(self._turns):
             await asyncio.sleep(0)

@@ -17,12 +17,14 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.import_export import importer
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import open_rows
 from quorate.client.wire.protocol import Command
-from quorate.core.errors import CallerError
+from quorate.core.buckets import BucketProperties
+from quorate.core.errors import CallerError, OutcomeUnknown
 from quorate.core.record import Context
 from quorate.core.store import GetResult, PutResult
 from tests.unit.resp_session import Session
@@ -50,6 +52,8 @@ class Calls:
         session.connection.data_received(command.payload(1_000.0, self.cluster.world.now_ms))
         self.cluster.world.run(20)
         (reply,) = session.replies()
+        if str(reply).startswith("UNKNOWN"):
+            raise OutcomeUnknown(str(reply))
         if not command.accepts(reply):
             raise CallerError(str(reply))
         if self.count == self.last:
@@ -102,3 +106,27 @@ def test_what_clients_wrote_after_the_interruption_stays(tmp_path: Path, conflic
         b"resolved": [b"later"],
     }
     assert (progress.imported, progress.rejected) == (len(ROWS), 0)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_a_row_whose_id_is_forgotten_is_reported_and_not_stored_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
+) -> None:
+    cluster = SmallCluster(defaults=BucketProperties(conflicts=cast(Any, conflicts), strict=conflicts == "none"))
+    cluster.world.run(3_000)
+    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    with pytest.raises(Killed):
+        run_import(tmp_path, Calls(cluster, last=1))
+    for operation in range(1, 100):  # Marked writes push the row's id out of the record.
+        assert isinstance(cluster.put(1, b"changed", b"later", operation=operation, repeated=True), PutResult)
+    cluster.world.run(20)
+    for number in (1, 2, 3):
+        cluster.kill(number)
+    cluster.come_back(1, 2, 3)
+    cluster.world.run(200)
+
+    progress = run_import(tmp_path, Calls(cluster))
+
+    assert cluster.values(1, b"changed") == [b"later"]
+    assert cluster.values(1, b"untouched") == [b"imported"]
+    assert (progress.imported, progress.rejected) == (len(ROWS) - 1, 1)

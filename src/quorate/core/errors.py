@@ -64,8 +64,8 @@ class OutcomeUnknown(QuorateError):
         """Set by the clients."""
 
     def retry(self, timeout_ms: float | None = None) -> Any:
-        """Repeat the put or delete that raised this. If the first attempt was done as well, both count as one write,
-        unless its value has been replaced or deleted since: then the retry is done over that.
+        """Repeat the put or delete that raised this. If the first attempt was done as well, both count as one write.
+        If the cluster cannot tell, the outcome stays unknown.
 
         Returns the new context, or raises what a put does. With the asynchronous client, await it.
         """

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
-from quorate.core.causality.dotted_version_vectors import has_operation
+from quorate.core.causality.dotted_version_vectors import has_ended, has_operation
 from quorate.core.errors import CallerError
+from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.core.record import TOMBSTONE, Record, Sibling
-from quorate.core.store import PutRequest
+from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 
 FOREIGN_CONTEXT: Final = (
     "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
@@ -22,6 +24,23 @@ ENDED: Final = (
     "of its own"
 )
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
+
+AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
+"""In `PutRequest.age_ms`, above all real ages: the repeat comes from the client of the second release. That client
+states no age, and its importer marks every row. If they could have any age, they could never replace a key that was
+written twice before the node started. So they count as retries within one call."""
+
+
+def age_of(request: PutRequest) -> float:
+    """How old the first attempt at the repeat `request` may be, in milliseconds."""
+    if request.age_ms >= AGE_ASSUMED:
+        return REQUEST_TIMEOUT_MAX_MS
+    return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
+
+
+def shows(record: Record | None, operation: int) -> bool:
+    """True if `record` holds the write with this id, or names it as replaced."""
+    return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
 
 
 def done_before(record: Record, request: PutRequest) -> Sibling | None:

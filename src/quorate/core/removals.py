@@ -1,8 +1,8 @@
-"""Which writes need a replica of their key.
+"""Which writes need replicas of their key, and how many.
 
-A write replaces only what the nodes that store it hold. Fallbacks do not hold the key's value, so a value that they
-accept ends up beside the older one, and is shown in its place. A removal that only fallbacks accept would leave the
-older value in view when the replicas return. It is therefore refused, unless its context names what it removes.
+A write replaces only what the nodes that store it hold. A value that fallbacks accept ends up beside the older one, and
+is shown in its place. A removal would leave the older value in view when the replicas return, and so would a value that
+expires. Both are therefore refused without replicas, unless their context names what they replace.
 
 Rejected: removing by time when the replicas return. A fast clock would then remove writes that came later.
 """
@@ -18,30 +18,52 @@ from quorate.core.changes import CLEAR, EXCHANGE, REMOVE, WITHDRAW, Change
 from quorate.core.store import PutRequest
 
 NEEDS_REPLICA: Final = (
-    "no replica of this key can be reached, and fallbacks cannot remove a value that they do not hold; try again later"
+    "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values; try "
+    "again later"
 )
 
 
-def is_removal(changes: tuple[Change, ...]) -> bool:
-    """True if `changes` remove an element or the whole key, now or by an expiry. Replacing the key is no removal."""
+def overlap(n: int, bucket_w: int, w: int) -> int:
+    """How many of `n` replicas include one with each write that `bucket_w` of them have acknowledged. It is one if the
+    bucket, or the request with its `w`, has chosen quorums that need not overlap."""
+    return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
+
+
+def is_removal(request: PutRequest) -> bool:
+    """True if `request` removes an element or the whole key, now or by an expiry. Replacing the key is no removal."""
+    changes = request.changes
+    if not changes:
+        return request.delete
     last = changes[-1]
     if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
         return True
-    if len(changes) == 1 and last.name == EXPIRY and last.value:
+    if len(changes) == 1 and _sets_expiry(last):
         return True
     return any(change.action in (REMOVE, WITHDRAW) for change in changes)
 
 
-def needs_replica(request: PutRequest, last_write_wins: bool, non_replicas: Collection[int]) -> bool:
-    """True if `request` is a removal that does not name what it removes. `non_replicas`: the other members."""
-    if request.changes:
-        return is_removal(request.changes)
-    if not request.delete:
+def _sets_expiry(change: Change) -> bool:
+    return change.name == EXPIRY and bool(change.value)
+
+
+def _expires(request: PutRequest) -> bool:
+    """True if `request` replaces the key with a value that has a lifetime of its own."""
+    changes = request.changes
+    if not changes:
+        return request.ttl_ms > 0 or request.expiry_ms > 0
+    return changes[0].action in (CLEAR, EXCHANGE) and any(_sets_expiry(change) for change in changes)
+
+
+def needs_replica(
+    request: PutRequest, last_write_wins: bool, members: Collection[int], keepers: Collection[int]
+) -> bool:
+    """True if `request` could leave an older value in view unless replicas see it. `keepers`: those of all regions."""
+    if not is_removal(request) and (last_write_wins or not _expires(request)):
         return False
-    if request.context is None:
+    if request.changes or request.context is None:
         return True
     clock = request.context.clock
     if not clock:
-        return last_write_wins  # Otherwise the empty context asks to remove nothing.
+        return last_write_wins  # Otherwise the empty context asks to replace nothing.
     # A context that only fallbacks have written does not cover the value that their write was meant to replace.
-    return all(member_of(actor) in non_replicas for actor in clock)
+    return all(member_of(actor) in members and member_of(actor) not in keepers for actor in clock)

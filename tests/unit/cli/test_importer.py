@@ -41,7 +41,7 @@ class FakeSink:
         self.most = 0
         self._running = 0
 
-    async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+    async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         self.calls += 1
         fault = self.faults.get(self.calls)
         self._running += 1
@@ -89,7 +89,6 @@ def small_batches_without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retry, "DELAY_MIN_S", 0.0)
     monkeypatch.setattr(retry, "DELAY_MAX_S", 0.0)
     monkeypatch.setattr(importer, "BATCH_ROWS_PER_REQUEST", 2)
-    monkeypatch.setattr(importer, "SAVE_INTERVAL_S", 0.0)
 
 
 @given(
@@ -132,10 +131,10 @@ def test_of_rows_with_one_key_the_last_that_is_accepted_stays(
     """Against the obvious: one row after the other."""
 
     class Picky(FakeSink):
-        async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+        async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
             if not json.loads(value.data)["good"]:
                 raise CallerError("refused")
-            return await super().put(key, value, operation, context)
+            return await super().put(key, value, operation, context, age_ms)
 
     body = b"".join(
         json.dumps({"id": key, "n": n, "good": good}).encode() + b"\n" for n, (key, good) in enumerate(rows)

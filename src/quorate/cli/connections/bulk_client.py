@@ -42,7 +42,7 @@ class BucketSink:
         self._calls = access.calls
         self._bucket = bucket
 
-    async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+    async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """See `importer.Sink`. Raises `CallerError`, `Unavailable`, `OutcomeUnknown`."""
         ttl = value.expires_ms
         if ttl:
@@ -52,6 +52,6 @@ class BucketSink:
         )
         # A resumed import may send it again. Only writes that are marked from the first attempt on are still recognised
         # after a client has replaced them (`Sibling.ended`).
-        command.repeated = True
+        command.repeated, command.age_ms = True, age_ms
         reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")

@@ -4,7 +4,8 @@ A row replaces what its key holds. Of several rows with one key, the last one co
 that one, and the others only if the cluster refuses it. Siblings are put one after the other, each beside the others
 and with a later time, whichever node coordinates it and whatever its clock says. Each put has an operation id that is
 made of the import's name and its place in the file, so a row that is sent again (after an unknown outcome, or by a
-resumed import) is the same write, and does not replace what clients have written since.
+resumed import) is the same write, and does not replace what clients have written since. If the cluster cannot tell
+whether such a row was stored, its key stays as it is, and the row is reported as rejected.
 
 Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
 which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
@@ -16,7 +17,6 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -25,25 +25,35 @@ from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.errors import CallerError, Forbidden
+from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.core.limits import MIB
+from quorate.core.operations import FORGOTTEN
 from quorate.core.record import Context
 
 CONCURRENCY_DEFAULT = 64
 CONCURRENCY_MAX = 1024
 BATCH_ROWS_PER_REQUEST = 32
-"""Rows of a batch for each request in flight. After Ctrl-C, a resumed import repeats at most one batch; after a kill,
-also the batches since the journal was last saved."""
+"""Rows of a batch for each request in flight. A resumed import repeats at most one batch."""
 BATCH_BYTES_MAX = 32 * MIB
-SAVE_INTERVAL_S = 0.5
+IN_DOUBT = (
+    "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
+    "left as it is"
+)
+
+
+class _InDoubt(Exception):
+    """The cluster cannot tell whether a row was stored."""
 
 
 class Sink(Protocol):
     """Where rows go."""
 
-    async def put(self, key: bytes, value: Value, operation: int, context: str | None) -> str:
+    async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """Replace what `context` covers, or with None all that `key` holds; gives the new context. Repeating it with
-        the same `operation` is the same write. Raises `QuorateError`."""
+        the same `operation` is the same write. `age_ms`: how long ago it was first sent, or 0 if it was not.
+
+        Raises `QuorateError`.
+        """
         ...
 
 
@@ -65,6 +75,8 @@ class Importer:
         self._patience = patience
         self._concurrency = concurrency
         self._on_progress = on_progress
+        self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
+        """What an earlier run may have sent."""
 
     async def run(self) -> None:
         """Import until the end of the file. However it ends, the journal has the position.
@@ -73,19 +85,18 @@ class Importer:
         """
         progress, rows = self._journal.progress, iter(self._rows)
         self._rows.seek(progress.offset, progress.line)
-        self._journal.save()
-        saved_at = time.monotonic()
         try:
             while batch := self._next_batch(rows):
+                if progress.line >= progress.sent_line:
+                    progress.sent_ms = int(time.time() * 1000)
+                progress.sent_line = max(progress.sent_line, self._rows.line)
+                self._journal.save()
                 rejected = await self._store(batch)
                 if rejected:
                     self._journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)
                 progress.offset, progress.line = self._rows.offset, self._rows.line
                 self._on_progress(progress)
-                if time.monotonic() - saved_at > SAVE_INTERVAL_S:
-                    self._journal.save()
-                    saved_at = time.monotonic()
         finally:
             self._journal.save()
 
@@ -125,9 +136,11 @@ class Importer:
                     break
                 except Forbidden:
                     raise  # It holds for all rows.
-                except CallerError as error:
+                except (CallerError, _InDoubt) as error:
                     excerpt = row.values[0].data[:200].decode("utf-8", "replace")
                     rejected.append(Rejected(row.line, str(error), excerpt))
+                    if isinstance(error, _InDoubt):
+                        break
 
     async def _put(self, row: Row) -> None:
         now_ms = time.time() * 1000
@@ -135,9 +148,29 @@ class Importer:
         for index, value in enumerate(row.values):
             if not value.expires_ms or value.expires_ms > now_ms:
                 operation = operation_id(self._journal.progress.run, row.line, index)
-                after = await self._patience.call(partial(self._sink.put, row.key, value, operation, context))
+                after = await self._put_value(row, value, operation, context)
                 if context is not None:
                     context = later_than(after)
+
+    async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
+        sent_ms: float = self._sent_ms if row.line <= self._sent_line else 0
+
+        async def attempt() -> str | None:
+            nonlocal sent_ms
+            now_ms = time.time() * 1000
+            age_ms = max(1.0, now_ms - sent_ms) if sent_ms else 0
+            try:
+                return await self._sink.put(row.key, value, operation, context, age_ms)
+            except OutcomeUnknown as error:
+                if FORGOTTEN in str(error):
+                    return None  # No later attempt would know more.
+                sent_ms = sent_ms or now_ms
+                raise
+
+        after = await self._patience.call(attempt)
+        if after is None:
+            raise _InDoubt(IN_DOUBT)
+        return after
 
 
 def later_than(context: str) -> str:

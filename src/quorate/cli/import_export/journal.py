@@ -1,8 +1,8 @@
 """The journal of an import: how much of the file is done, so that an interrupted import can resume.
 
-It records one position. Every row before it is stored, or reported as rejected. Rows after it may be stored as well:
-they are sent again with the same operation ids, which changes nothing, even if clients have replaced or deleted the
-values since. The file is replaced atomically, and removed when the import is complete.
+It records one position. Every row before it is stored, or reported as rejected. It also records which rows after it
+may be stored, and when they were sent. They are sent again as repeats, which never replace what clients have written
+since. The file is replaced atomically, and removed when the import is complete.
 """
 
 from __future__ import annotations
@@ -41,6 +41,10 @@ class Progress(msgspec.Struct):
     rejected: int = 0
     rejects_bytes: int = 0
     """Length of the report of rejected rows, as of `offset`."""
+    sent_line: int = 0
+    """Rows up to this line may have been sent."""
+    sent_ms: int = 0
+    """When the first of them after `offset` was sent, in Unix milliseconds."""
 
 
 class Journal:

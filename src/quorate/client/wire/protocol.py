@@ -90,6 +90,7 @@ class Command:
     """An encoded command; `timed` commands want a time limit after `head`, `dated` ones with the time of sending."""
 
     __slots__ = (
+        "age_ms",
         "also",
         "dated",
         "expects",
@@ -130,6 +131,8 @@ class Command:
         """When the first such attempt was sent."""
         self.repeated = False
         """Another command may have sent the same write before, or may send it later."""
+        self.age_ms = 0.0
+        """If another command has sent the same write: how long before this one's first attempt."""
         self.waited_ms = 0.0
         """How long it has waited in its client's queue: that does not count for its time limit."""
         self.dated = dated
@@ -145,8 +148,9 @@ class Command:
         takes `distance_ms`."""
         if self.dated:
             limit = limit_ms(attempt_ms - distance_ms)
-            if self.may_be_done:
-                steps = int(max(0.0, now_ms - self.first_sent_ms)) // ATTEMPT_STEP_MS + 1
+            if self.may_be_done or self.age_ms:
+                self.first_sent_ms = self.first_sent_ms or now_ms
+                steps = int(max(0.0, now_ms - self.first_sent_ms) + self.age_ms) // ATTEMPT_STEP_MS + 1
                 return self.head + _REPEATED_LIMIT % (limit, now_ms, min(ATTEMPT_FIRST + steps, ATTEMPT_MAX))
             self.first_sent_ms = now_ms
             if self.repeated:

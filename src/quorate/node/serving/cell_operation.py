@@ -183,10 +183,11 @@ class CellOperation:
             operation.flags |= FLAG_CHANGES_CELLS
             operation.uncertain_copies = int(coordinator.filling.may_lack_writes(key))
             operation.on_contested = self._on_contested
-        if not (strict or self._held) and any(
-            coordinator.is_unseen_removal(one.request, key) for one in self._requests
-        ):
-            operation.needs_replica, operation.uncertain_copies = True, 1
+        if not (strict or self._held):
+            for one in self._requests:
+                found = coordinator.witnesses(one.request, bucket, placement, key, one.w)
+                if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
+                    operation.witnesses = found
         coordinator.store_and_send(operation, home, marker, replaced)
 
     def _w(self) -> int:

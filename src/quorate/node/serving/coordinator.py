@@ -40,6 +40,7 @@ from quorate.node.serving.key_queues import KeyQueues, WaitingRequest
 from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeReply
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
+from quorate.node.serving.witnesses import Witnesses, witnesses_of
 from quorate.node.storage.new_versions import FirstRound
 from quorate.node.storage.records import Previous
 from quorate.node.storage.storage import Storage
@@ -337,8 +338,10 @@ class Coordinator:
         caught_up: bool = False,
     ) -> None:
         key = storage_key(partition, request.bucket, request.key)
-        unseen_removal = self.is_unseen_removal(request, key) if request.delete or request.changes else False
-        if unseen_removal and not (placement.coordinates and any(map(self.peers.usable, placement.others))):
+        witnesses = None
+        if request.delete or request.changes or request.ttl_ms > 0 or request.expiry_ms:
+            witnesses = self.witnesses(request, bucket, placement, key, w)
+        if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(self)):
             reply(self.lacks_replica(placement))
         elif request.changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
@@ -346,7 +349,7 @@ class Coordinator:
             then = partial(self._put_caught_up, request, reply)
             repeats.catch_up(self, bucket, placement, key, timeout_ms, reply, then)
         else:
-            self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, unseen_removal)
+            self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, witnesses)
 
     def _put_value(
         self,
@@ -358,7 +361,7 @@ class Coordinator:
         w: int,
         timeout_ms: int,
         first: FirstRound | None,
-        unseen_removal: bool,
+        witnesses: Witnesses | None,
     ) -> None:
         """Write a value or a tombstone in an always-writable bucket."""
         operation_id = request.operation
@@ -395,7 +398,7 @@ class Coordinator:
         if replaces_all:
             operation.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
             operation.uncertain_copies = int(self.filling.may_lack_writes(key))
-            operation.needs_replica = unseen_removal
+            operation.witnesses = witnesses
         if operation_id and not home:
             self.storage.records.recent.note(key, operation_id, request.value, request.delete)
         self.store_and_send(operation, home, marker, found[2])
@@ -407,17 +410,16 @@ class Coordinator:
         """How much of the time limit of `request` has passed."""
         return max(0, self._timeout_ms(request.timeout_ms, len(request.value)) - left_ms)
 
-    def is_unseen_removal(self, request: PutRequest, key: bytes) -> bool:
-        """True if `request` needs a replica (`core.removals`), and this node has no complete copy of its key."""
-        bucket, partition = self.view.bucket(request.bucket), key[0] << 8 | key[1]
-        placement = bucket.placements[partition]
-        if bucket.serialised or (placement.coordinates and not self.filling.holds_back(partition, bucket.scheme)):
-            return False
-        non_replicas = [number for number in self.view.names if number not in placement.keepers]
-        return needs_replica(request, bucket.last_write_wins, non_replicas)
+    def witnesses(
+        self, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+    ) -> Witnesses | None:
+        """The replicas that must store `request`, or None if any `w` nodes are enough."""
+        if bucket.serialised or not needs_replica(request, bucket.last_write_wins, self.view.names, placement.keepers):
+            return None
+        return witnesses_of(self, request, bucket, placement, key, w)
 
     def lacks_replica(self, placement: Placement) -> Failure:
-        """The refusal of a removal that no replica would see."""
+        """The refusal of a removal that too few replicas would see."""
         return self.load.put_failed(self.peers.failure("unavailable", NEEDS_REPLICA, list(placement.others)))
 
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:

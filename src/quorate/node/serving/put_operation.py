@@ -36,6 +36,7 @@ from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, Pu
 from quorate.core.store import Failure, PutResult
 from quorate.node.serving.put_plan import PutPlan, next_fallback, plan_again
 from quorate.node.serving.request_outcomes import RequestOutcomes
+from quorate.node.serving.witnesses import Witnesses
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -73,7 +74,6 @@ class PutOperation(PutTally):
         "hinted",
         "id",
         "key",
-        "needs_replica",
         "on_contested",
         "outcomes",
         "own_home",
@@ -89,6 +89,7 @@ class PutOperation(PutTally):
         "uncovered",
         "version",
         "waits",
+        "witnesses",
     )
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Contested)
@@ -129,7 +130,7 @@ class PutOperation(PutTally):
         self.on_contested: Callable[[list[Contested]], None] | None = None
         """Does the second round, if that is another one than of puts."""
         self.uncertain_copies = 0  # How many of the nodes that hold the record may lack what it was to replace.
-        self.needs_replica = False  # A removal that no replica with a complete copy has stored yet (`core.removals`).
+        self.witnesses: Witnesses | None = None  # Of a removal: the replicas that must store it.
         self.waits = False
         """W nodes hold the record, and it waits for those who know what it was to replace, or for other regions."""
         # Regions that have to confirm it before it is acknowledged, and those of them that get it later.
@@ -229,8 +230,8 @@ class PutOperation(PutTally):
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status
-        if self.needs_replica and status in (_OK, _CONTESTED) and member in self.placement.replicas:
-            self.needs_replica = False
+        if self.witnesses is not None and status in (_OK, _CONTESTED, _UNCERTAIN):
+            self.witnesses.on_stored(member, status != _UNCERTAIN)
         if status == _OK:
             self._act_on(self._held_by(member, self._home_of(member)))
             return
@@ -331,16 +332,17 @@ class PutOperation(PutTally):
             # A put that was begun again may find fewer homes and fallbacks than its w takes.
             verdict = self.on_deadline()
         if verdict == SUCCEED or self.waits:
-            self.waits = self.uncertain_copies > 0 and self._others_know()
+            unseen = self.witnesses is not None and not self.witnesses.suffice()
+            self.waits = (unseen or self.uncertain_copies > 0) and self._others_know()
             if self.waits:
                 return
-            if self.contested:
+            if self.contested and not unseen:
                 self._begin_second_round()
                 return
             self.waits = self.far_awaited > 0 and not self.far_missing and silent is None
             if self.waits:
                 return
-            self._answer(self.result if self._keeps_promise() else self._stored(), self.awaited)
+            self._answer(self.result if not unseen and self._keeps_promise() else self._stored(), self.awaited)
         elif verdict != WAIT:
             assert verdict == FAIL
             text = f"{self.acknowledged} of {self.needed} replicas acknowledged the write, so it may or may not last"
@@ -364,7 +366,7 @@ class PutOperation(PutTally):
 
         While a plan changes who keeps the key, newcomers acknowledge as well, who cannot know.
         """
-        if self.far_awaited or self.far_missing or self.needs_replica:
+        if self.far_awaited or self.far_missing:
             return False
         if not self.uncertain_copies or not self.strict:
             return True
@@ -436,7 +438,9 @@ class PutOperation(PutTally):
             own_home,
         )
         again.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS | FLAG_CHANGES_CELLS)
-        again.uncertain_copies, again.needs_replica = self.uncertain_copies, self.needs_replica
+        again.uncertain_copies = self.uncertain_copies
+        if self.witnesses is not None:
+            again.witnesses = Witnesses(coordinator, placement, self.key, self.witnesses.needed)
         again.contested, again.on_contested = self.contested, self.on_contested
         again.on_written(True)
         if self.committed is None:

@@ -1,30 +1,37 @@
 """Repeated puts and deletes in always-writable buckets: applied only if no earlier attempt was.
 
 `node.storage.recent_operations` has the proofs. They are about this node's record, so the coordinator first reads what
-other replicas hold. If it can reach none, it cannot know, and accepts the repeat as it accepts any write.
+other replicas hold. If it cannot reach enough of them, or another region, the outcome is unknown.
+
+The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
+accepted, and every write that such a retry could undo is concurrent with the call.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.dotted_version_vectors import context_after
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
-from quorate.core.operations import FORGOTTEN
+from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, shows
 from quorate.core.record import encode_record
+from quorate.core.removals import overlap
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.put_operation import PutReply
 from quorate.node.storage.new_versions import Coordinated
-from quorate.node.storage.recent_operations import ASSUMED_AGE_MS
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
+
+CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
+_CALL_MS_MIN: Final = 2_000
+"""A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
 
 def needs_read(request: PutRequest, placement: Placement) -> bool:
@@ -72,17 +79,35 @@ def judge(
 ) -> Coordinated | Failure | None:
     """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
     record, recent = found[0], coordinator.storage.records.recent
-    if not placement.coordinates:
-        return Failure("unknown", FORGOTTEN) if request.age_ms > ASSUMED_AGE_MS else None
-    if recent.was_replaced(key, record, request):
+    if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
             return Failure("unknown", FORGOTTEN)
         seen = {} if request.context is None else request.context.clock
         result = PutResult(context_after(record, seen, None, key_hash(key)), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
-    if request.repeated and recent.may_be_forgotten(key, record, request, coordinator.waited_ms(request, left_ms)):
+    if not request.repeated or shows(record, request.operation):
+        return None
+    if not _is_within_call(request) and _is_cut_off(coordinator, placement, request):
+        return Failure("unknown", CUT_OFF)
+    waited_ms = coordinator.waited_ms(request, left_ms)
+    if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     return None
+
+
+def _is_within_call(request: PutRequest) -> bool:
+    if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
+        return True
+    return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
+
+
+def _is_cut_off(coordinator: Coordinator, placement: Placement, request: PutRequest) -> bool:
+    """True if nodes that cannot be reached may have acknowledged a write that replaced an earlier attempt."""
+    peers, bucket = coordinator.peers, coordinator.view.bucket(request.bucket)
+    needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
+    if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:
+        return True
+    return not all(any(map(peers.usable, replicas)) for replicas in placement.far)
 
 
 def _ignore(argument: object, durable: bool) -> None:

@@ -19,21 +19,21 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation
+from xxhash import xxh3_64_intdigest
+
+from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
-from quorate.core.envelope import digest_of
-from quorate.core.limits import REGISTER_OPERATIONS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.core.limits import REGISTER_OPERATIONS_MAX
+from quorate.core.operations import AGE_ASSUMED, age_of, shows
 from quorate.core.ports import Clock
 from quorate.core.record import TOMBSTONE, Record, VersionVector
-from quorate.core.store import AGE_UNKNOWN, FIRST_ATTEMPT, PutRequest
+from quorate.core.store import FIRST_ATTEMPT, PutRequest
 
 GENERATION_ENTRIES_MAX: Final = 32_768
 """Two generations take about 7 MB."""
-ASSUMED_AGE_MS: Final = REQUEST_TIMEOUT_MAX_MS
-"""The age of a repeat that does not state one, in an always-writable bucket: the longest time limit of a request. With
-no bound, older clients could never retry a write to a key that was written twice before this node started."""
 
+_hash: Final = xxh3_64_intdigest
 _DELETE: Final = 1
 _UNLISTED: Final = 2
 """Stand for the digest of the value: of a delete, and of a write that has dropped out of a register's list."""
@@ -71,10 +71,13 @@ class RecentOperations:
 
     def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
         """This node stores a write with this id."""
-        self._remember(key, operation, _digest(key, value, delete))
+        ids = self._ids
+        ids[_hash(key, operation)] = _DELETE if delete else _hash(value)
+        if len(ids) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
 
     def _remember(self, key: bytes, operation: int, value_digest: int) -> None:
-        self._ids[digest_of(key, b"") ^ operation] = value_digest
+        self._ids[_hash(key, operation)] = value_digest
         if len(self._ids) >= GENERATION_ENTRIES_MAX:
             self._next_generation()
 
@@ -99,7 +102,7 @@ class RecentOperations:
                 self._note_gap(key)
         for sibling in record.siblings:
             if sibling.operation:
-                self._remember(key, sibling.operation, -_digest(key, sibling.value, sibling.kind == TOMBSTONE))
+                self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
         """A register has stopped listing these writes."""
@@ -107,7 +110,7 @@ class RecentOperations:
             self._remember(key, operation, _UNLISTED)
 
     def _note_gap(self, key: bytes) -> None:
-        self._gaps[digest_of(key, b"")] = self._clock.monotonic_ms()
+        self._gaps[_hash(key)] = self._clock.monotonic_ms()
         if len(self._gaps) >= GENERATION_ENTRIES_MAX:
             self._next_generation()
 
@@ -119,71 +122,66 @@ class RecentOperations:
         self._began_ms = self._clock.monotonic_ms()
 
     def _value_digest(self, key: bytes, operation: int) -> int:
-        name = digest_of(key, b"") ^ operation
+        name = _hash(key, operation)
         return self._ids.get(name, 0) or self._older_ids.get(name, 0)
 
     def has_proposed(self, key: bytes, request: PutRequest) -> bool:
         """True if this node has stored a register with the same write: the same id and the same value."""
         found = self._value_digest(key, request.operation)
-        return found < 0 and -found == _digest(key, request.value, request.delete)
+        return found < 0 and -found == _digest(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
         """True if `request` was done, and only this memory still shows it."""
         found = self._value_digest(key, request.operation)
-        if found <= 0 or found != _digest(key, request.value, request.delete):
+        if found <= 0 or found != _digest(request.value, request.delete):
             return False
-        return not _shows(record, request.operation)
+        return not shows(record, request.operation)
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
         """True if an earlier attempt at the repeat `request` may be in the history of `record`, which does not show it.
 
         `waited_ms`: how much of the request's time limit has passed.
         """
-        if _shows(record, request.operation):
+        if shows(record, request.operation):
             return False
         if self._value_digest(key, request.operation):
             return True  # It was stored when the bucket had `conflicts=none`, or with another value.
         seen = request.context.clock if request.context is not None else {}
-        hides = record is not None and _hides_writes(record, seen)
-        age_ms = ASSUMED_AGE_MS if request.age_ms == AGE_UNKNOWN else request.age_ms
-        return self._lacks_proof(key, record, request, age_ms + waited_ms, hides)
+        hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
+        return self._lacks_proof(key, record, request, waited_ms, hides)
 
     def register_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
         """As `may_be_forgotten`, for a register that lists `operations`, and also for a repeat that is not marked."""
-        if request.operation in operations or _shows(record, request.operation):
+        if request.operation in operations or shows(record, request.operation):
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
         if hides and record is not None and request.context is not None and request.context.clock:
             hides = _writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
         if self._value_digest(key, request.operation) > 0:
             return True
-        age_ms = inf if request.age_ms == AGE_UNKNOWN else request.age_ms + waited_ms
-        return request.repeated and self._lacks_proof(key, record, request, age_ms, hides)
+        return request.repeated and self._lacks_proof(key, record, request, waited_ms, hides)
 
     def _lacks_proof(
-        self, key: bytes, record: Record | None, request: PutRequest, age_ms: float, hides_writes: bool
+        self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float, hides_writes: bool
     ) -> bool:
         if request.age_ms == FIRST_ATTEMPT:
             return False
-        if request.age_ms >= self._grace_ms:
+        age_ms = age_of(request) + waited_ms
+        if self._grace_ms <= request.age_ms < AGE_ASSUMED:
             return True  # The key may have been deleted since, and its whole history collected.
         if not hides_writes:
             return False
-        name = digest_of(key, b"")
+        name = _hash(key)
         complete_since_ms = max(self._complete_since_ms, self._gaps.get(name, self._older_gaps.get(name, -inf)))
         if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
             return False
         return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
 
 
-def _digest(key: bytes, value: bytes, delete: bool) -> int:
-    return _DELETE if delete else digest_of(key, value)
-
-
-def _shows(record: Record | None, operation: int) -> bool:
-    return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
+def _digest(value: bytes, delete: bool) -> int:
+    return _DELETE if delete else _hash(value)
 
 
 def _writes_after(clock: VersionVector, known: VersionVector) -> int:
@@ -192,6 +190,13 @@ def _writes_after(clock: VersionVector, known: VersionVector) -> int:
     for actor, counter in clock.items():
         writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // BLOCK
     return writes
+
+
+def _names_every_write(record: Record) -> bool:
+    """True if each write in the history of `record` is a sibling, or is named by one as replaced."""
+    replaced = {operation for sibling in record.siblings for operation in sibling.ended}
+    replaced -= {sibling.operation for sibling in record.siblings}
+    return _writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
 
 
 def _hides_writes(record: Record, known: VersionVector) -> bool:

@@ -11,6 +11,7 @@ from quorate.client.wire.protocol import Command, Safety
 from quorate.core.buckets import BucketProperties
 from quorate.core.changes import IF_ABSENT, IF_PRESENT
 from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
+from quorate.core.messages import Message
 from quorate.core.record import Context
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutResult
 from quorate.node.storage.recent_operations import GENERATION_ENTRIES_MAX
@@ -25,10 +26,15 @@ KINDS = [*WRITABLE, "none"]
 
 class Cluster(MembershipCluster):
     def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
+        self.deaf: set[int] = set()
         defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
         super().__init__(size, defaults=defaults, anti_entropy="options" not in more, **more)
         self.world.run(3_000)
         self.replicas, self.others = self.preference_list(KEY)
+
+    def transmit(self, sender: int, target: int, message: Message) -> None:
+        if target not in self.deaf:
+            super().transmit(sender, target, message)
 
     def do(self, node: int, line: str) -> Any:
         session = Session(server=RespServer(self.nodes[node], self.ports[node], self.ports[node]))
@@ -107,17 +113,6 @@ def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(con
     cluster.stop(*cluster.replicas)
     assert kind_of(cluster.put(fallback, KEY, b"w")) == "done"
     assert kind_of(cluster.delete(fallback, KEY, cluster.context(fallback))) == "unavailable"
-
-
-@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k"])
-def test_one_replica_and_a_fallback_are_enough_for_a_delete(removal: str) -> None:
-    cluster = Cluster(5, "siblings")
-    fallback = cluster.others[0]
-    cluster.put(fallback, KEY, b"v")
-    cluster.stop(*cluster.replicas[:2])
-    assert not isinstance(cluster.do(fallback, removal), Exception)
-    cluster.resume(*cluster.replicas[:2])
-    assert cluster.values(fallback, KEY) == []
 
 
 def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
@@ -266,3 +261,138 @@ def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str,
     cluster.resume(*replicas)
     assert cluster.do(fallback, "EXISTS b:{k}a") == 1
     assert reply.startswith("UNKNOWN" if cluster.do(fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    ("write", "removal"),
+    [
+        ("SET b:k v", "DEL b:k"),
+        ("SET b:k v", "KV.DEL b:k"),
+        ("SET b:k v", "PEXPIRE b:k 5"),
+        ("HSET b:k f v", "HDEL b:k f"),
+        ("INCR b:k", "GETDEL b:k"),
+    ],
+)
+def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
+    cluster = Cluster(6, conflicts)
+    first, second, last = cluster.replicas
+    cluster.stop(last)
+    cluster.do(first, write)
+    cluster.stop(first, second, cluster.others[0])  # The fallback has the hint.
+    cluster.resume(last)
+    for node in (cluster.others[1], cluster.replicas[2]):
+        cluster.do(node, write)
+        assert str(cluster.do(node, removal)).startswith("UNAVAILABLE")
+
+
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "SREM b:k m"])
+def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str) -> None:
+    cluster = Cluster(5, "siblings")
+    first, second, third = cluster.replicas
+    cluster.do(first, "SADD b:k m" if "SREM" in removal else "SET b:k v")
+    cluster.world.run(100)
+    cluster.deaf = {second, third}
+    assert str(cluster.do(first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
+
+
+def test_a_delete_needs_no_more_replicas_than_it_must() -> None:
+    cluster = Cluster(5, "siblings")
+    first, second, third = cluster.replicas
+    cluster.stop(third)
+    assert kind_of(cluster.delete(cluster.others[0], KEY, None)) == "done"
+    cluster.put(first, KEY, b"v")
+    context = cluster.context(first)
+    cluster.stop(second)
+    assert kind_of(cluster.delete(first, KEY, context)) == "done"
+    assert kind_of(cluster.put(first, KEY, b"", delete=True, w=1)) == "done"
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("write", ["SET b:k new PX 5000", "SETEX b:k 5 new", "KV.PUT b:k new TTL 5"])
+def test_a_value_that_only_fallbacks_took_does_not_uncover_an_older_one(conflicts: str, write: str) -> None:
+    cluster = Cluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.do(fallback, "SET b:k old")
+    cluster.stop(*cluster.replicas)
+    refused = str(cluster.do(fallback, write)).startswith("UNAVAILABLE")
+    assert refused == (conflicts == "siblings")
+    cluster.resume(*cluster.replicas)
+    assert cluster.do(fallback, "GET b:k") == (b"old" if refused else None)
+
+
+def test_one_replica_is_enough_for_a_put_with_a_lifetime() -> None:
+    cluster = Cluster(5, "siblings")
+    cluster.stop(*cluster.replicas[:2])
+    assert cluster.do(cluster.others[0], "SET b:k v EX 5") == b"OK"
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("at_replica", [False, True])
+def test_a_repeat_that_is_cut_off_from_its_first_attempt_is_unknown(conflicts: str, at_replica: bool) -> None:
+    cluster = Cluster(6, conflicts)
+    first, second, last = cluster.replicas
+    cluster.stop(last)
+    cluster.put(first, KEY, b"first", operation=7)
+    cluster.overwrite(2)
+    away = [first, second, cluster.others[0]]
+    cluster.stop(*away)
+    if at_replica:
+        cluster.resume(last)
+    node = cluster.others[1]
+    assert kind_of(cluster.put(node, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
+    cluster.resume(*away, *([] if at_replica else [last]))
+    assert cluster.values(node, KEY) == [b"later"]
+
+
+def test_fallbacks_recognise_a_repeat_of_a_write_that_they_hold() -> None:
+    cluster = Cluster(5, "siblings")
+    cluster.stop(*cluster.replicas)
+    for more in ({}, {"repeated": True, "age_ms": 100}):
+        assert kind_of(cluster.put(cluster.others[0], KEY, b"v", operation=7, **more)) == "done"
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_a_repeat_in_a_region_that_is_cut_off_is_unknown(conflicts: str) -> None:
+    cluster = Cluster(6, conflicts, regions=("eu", "us"))
+    region_of = cluster.nodes[1].view.region_of
+    here = [node for node in cluster.nodes if region_of[node] == region_of[1]]
+    there = [node for node in cluster.nodes if node not in here]
+    cluster.stop(*there)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.put(1, KEY, b"later")
+    cluster.stop(*here)
+    cluster.resume(*there)
+    assert kind_of(cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
+    cluster.resume(*here)
+    assert cluster.values(there[0], KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_repeat_without_an_age_may_have_any_age(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts, options=OPTIONS)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX)
+    cluster.stop(1, 2, 3)
+    cluster.wait(1)
+    cluster.resume(1, 2, 3)
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_the_importer_of_the_second_release_can_replace_an_old_key(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts, options=OPTIONS)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX + 1)
+    cluster.stop(1, 2, 3)
+    cluster.wait(1)
+    cluster.resume(1, 2, 3)
+    assert not isinstance(cluster.do(1, "KV.PUT b:k row OP 7 TIMEOUT 4500@5:2"), Exception)
+    assert cluster.values(1, KEY) == [b"row"]
+
+
+@pytest.mark.parametrize("mark", ["900@5:1004", "900@5:2"])
+def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) -> None:
+    cluster = Cluster(5, "siblings")
+    cluster.stop(*cluster.replicas)
+    assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)

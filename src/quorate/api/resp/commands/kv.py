@@ -36,8 +36,9 @@ from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.limits import REPLICAS_MAX
+from quorate.core.operations import AGE_ASSUMED
 from quorate.core.record import Context, Sibling
-from quorate.core.store import AGE_MAX_MS, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data.keys import condition_of_context
 from quorate.data.typed_values import is_typed, siblings_of, typed_put
 
@@ -143,7 +144,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             condition=condition,
         )
         if limit[2] is not None:
-            request = _as_repeat(request, limit[0], limit[2])
+            request = _as_repeat(connection, request, limit[0], limit[2])
         if is_typed(request.content_type):
             serialised = connection.store.bucket_properties(bucket).serialised
             request = typed_put(request, connection.server.clock.wall_ms(), serialised)
@@ -166,14 +167,22 @@ def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
         strict=b"STRICT" in options,
         condition=condition,
     )
-    put(connection, request if limit[2] is None else _as_repeat(request, limit[0], limit[2]))
+    put(connection, request if limit[2] is None else _as_repeat(connection, request, limit[0], limit[2]))
 
 
-def _as_repeat(request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
+def _as_repeat(connection: RespConnection, request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
     """`request` as a repeat that had this age when the client sent it with this time limit."""
-    if age_ms >= 0:
+    if age_ms == AGE_UNKNOWN and not _is_conditional(connection, request):
+        age_ms = AGE_ASSUMED
+    elif age_ms >= 0:
         age_ms = min(age_ms + limit_ms - request.timeout_ms, AGE_MAX_MS)
     return replace(request, repeated=True, age_ms=age_ms)
+
+
+def _is_conditional(connection: RespConnection, request: PutRequest) -> bool:
+    if request.context is not None and request.context.clock:
+        return connection.store.bucket_properties(request.bucket).serialised
+    return bool(request.condition)
 
 
 def put(connection: RespConnection, request: PutRequest) -> None:

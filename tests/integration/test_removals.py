@@ -1,0 +1,54 @@
+"""Removals need replicas, through the Python client and through HTTP."""
+
+from __future__ import annotations
+
+import http.client
+
+import pytest
+
+import quorate
+from quorate.cli.connections.link import Link
+from tests.conftest import MakeCluster
+from tests.settled import eventually, wait_for_all, wait_until_hints_are_home
+
+pytestmark = pytest.mark.integration
+
+
+def status_of(address: str, method: str, path: str, body: bytes | None = None) -> int:
+    connection = http.client.HTTPConnection(address, timeout=20)
+    try:
+        connection.request(method, f"/v1/buckets/b/keys/{path}", body)
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+def test_without_replicas_puts_are_accepted_and_removals_are_not_done(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(5)
+    with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
+        context = db.bucket("b").put("k", "old")
+    with Link(cluster.address(1)) as link:
+        names = [copy["node"] for copy in link.document("KV.WHERE", "b:k")["replicas"]]
+    replicas = [member.number for member in cluster.members if member.name in names]
+    fallback = next(member for member in cluster.members if member.number not in replicas)
+    for number in replicas:
+        cluster.node(number).kill()
+    address = fallback.http_address
+    eventually("a fallback accepts a put", lambda: status_of(address, "PUT", "k", b"new") == 204)
+
+    assert status_of(address, "DELETE", "k") == 503
+    assert status_of(address, "PUT", "k?ttl=1", b"brief") == 503
+    with quorate.connect(fallback.client_address, timeout_ms=1_000) as db:
+        bucket = db.bucket("b")
+        for removal in (lambda: bucket.delete("k"), lambda: bucket.put("k", "brief", ttl=1)):
+            with pytest.raises(quorate.Unavailable):
+                removal()
+        bucket.delete("k", context, timeout_ms=10_000)
+
+    for number in replicas:
+        cluster.restart(number)
+    with Link(fallback.client_address) as link:
+        wait_for_all(link, names=[member.name for member in cluster.members])
+        wait_until_hints_are_home(link)
+    with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
+        assert db.bucket("b").get("k", r=3).value == b"new"
