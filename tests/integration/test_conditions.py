@@ -138,6 +138,13 @@ def test_a_lock_that_was_lost_is_left_alone(play: Play) -> None:
         assert await names.get("lost")
         await expired.release()
 
+        overtaken = names.lock("lost", ttl=1)
+        await overtaken.acquire()
+        await other.acquire()
+        await other.release()
+        with pytest.raises(LockNotHeld):
+            await overtaken.extend()
+
     play(scenario)
 
 

@@ -26,6 +26,7 @@ from quorate.client.values import Got
 from quorate.client.wire.commands import Key
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context
+from quorate.core.causality.version_vectors import writes_since
 from quorate.core.errors import CallerError, ConditionNotMet, LockNotHeld, OutcomeUnknown, QuorateError, Unavailable
 
 Step = float | Callable[[Any], Any]
@@ -125,7 +126,7 @@ class Lease:
                 yield from change(self._context)
                 return
             except ConditionNotMet as error:
-                if not self._is_own(error.got):
+                if not (self._is_own(error.got) or self._has_only_expired(error.got)):
                     break
                 self._context = error.got.context
         self.token = 0
@@ -133,6 +134,12 @@ class Lease:
 
     def _is_own(self, got: Got) -> bool:
         return _holder_of(got) == self._holder
+
+    def _has_only_expired(self, got: Got) -> bool:
+        """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
+        if got or not got.context or monotonic() < self._ends_s:
+            return False
+        return writes_since(decode_context(self._context).clock, decode_context(got.context).clock) == 1
 
 
 def _holder_of(got: Got) -> str:

@@ -31,6 +31,11 @@ def end_of_block(counter: int) -> int:
     return counter + -counter % BLOCK
 
 
+def writes_since(seen: VersionVector, clock: VersionVector) -> int:
+    """How many puts `clock` knows that `seen` does not."""
+    return sum([end_of_block(count) - end_of_block(seen.get(actor, 0)) for actor, count in clock.items()]) // BLOCK
+
+
 def covers(clock: VersionVector, actor: Actor, counter: int) -> bool:
     """Does `clock` know the event (actor, counter)?"""
     return clock.get(actor, 0) >= counter
