@@ -23,7 +23,7 @@ from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
-from quorate.core.transactions import WRITE
+from quorate.core.transactions import is_ordinary
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -321,7 +321,7 @@ class Coordinator:
                 self._coordinate_put(request, reply, bucket, placement, partition, w, left_ms)
 
         is_unnamed = bucket.serialised and not request.operation and request.delivery is None
-        is_step = request.step is not None and request.step.action != WRITE  # Its sender finds out the outcome.
+        is_step = not is_ordinary(request.step)  # Its sender finds out the outcome.
         if is_unnamed and not is_step and not remaining_ms and self.view.metadata.level > 1:
             request, reply = self.deliveries.open(request, reply, self.storage.epochs.born, self.view.version)
         strict = bucket.strict or request.strict
