@@ -264,7 +264,8 @@ def _contexts(step: Step, key: Key, words: list[str]) -> object:
             if "CTX" in options and step.conflicts == "siblings":
                 key.clear(_context(step, options["CTX"])[0].__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
-                key.clear(lambda fact: is_text(fact) or fact in _context(step, options["CTX"])[0])
+                puts = {fact.write for fact in key.all if is_text(fact)}
+                key.clear(lambda fact: fact.write in puts or fact in _context(step, options["CTX"])[0])
             else:
                 key.clear()
             if command == "KV.PUT":

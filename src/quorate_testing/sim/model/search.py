@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce
-from itertools import combinations
+from itertools import combinations, islice
+from random import Random
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model import commands
@@ -21,8 +22,10 @@ from quorate_testing.sim.model.commands import READS, Command
 from quorate_testing.sim.model.facts import Fact, Moment, State, is_text
 from quorate_testing.sim.model.key import Key, Step
 
-STEPS_MAX: Final = 60_000
-"""After so many simulated commands, the search gives up on a key, which counts as a violation."""
+STEPS_MAX: Final = 4_000
+"""Simulated commands without progress, after which the search restarts."""
+ATTEMPTS_MAX: Final = 60
+"""Then the search gives up on the key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
 """In one operation."""
 KEEP_LATEST: Final = "KEEP-LATEST"
@@ -155,18 +158,28 @@ class _Search:
         # A write with a context is concurrent with all that came after its read.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
         self._failed: set[tuple[int, State, _Recent]] = set()
-        self._steps = 0
+        self._steps = self._reached = 0
+        self._restarts: dict[int, int] = {}
         self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
-        try:
-            if self._extend(0, State(), ()):
-                return Verdict(True)
-        except _GivenUp:
+        """One bad guess can cost more than many fresh starts, so the search restarts. Dead ends stay known."""
+        for _ in range(ATTEMPTS_MAX):
+            self._steps = self._reached = 0
+            try:
+                if self._extend(0, State(), ()):
+                    return Verdict(True)
+                break
+            except _GivenUp:
+                stuck = self._history[self._furthest[1]].round
+                rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
+                for round in sorted(rounds)[-3:]:
+                    self._restarts[round] = self._restarts.get(round, 0) + 1
+        else:
             return Verdict(False, self._history[self._furthest[1]])
         _, number, common, recent = self._furthest
         self._steps = 0
-        allowed = {repr(replies): replies for replies, _ in self._outcomes(number, common, recent)}
+        allowed = {repr(replies): replies for replies, _ in islice(self._outcomes(number, common, recent), 100)}
         return Verdict(True, self._history[number], tuple(allowed.values()))
 
     def _extend(self, done: int, common: State, recent: _Recent) -> bool:
@@ -179,18 +192,27 @@ class _Search:
             return False
         ready = self._ready(done)
         progress = (done & self._known).bit_count()
+        if progress > self._reached:
+            self._reached, self._steps = progress, 0
         if progress > self._furthest[0] and self._history[ready[0]].known:
             self._furthest = progress, ready[0], common, recent
-        for number in () if any(self._is_hopeless(number, done) for number in ready) else ready:
-            if self._writes >> number & 1:
-                for state in self._explanations(number, common, recent):
-                    stages = self._stages(number, state, common, recent)
-                    if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
-                        return True
-                if not self._history[number].known and self._extend(done | 1 << number, common, recent):
+        for number, happens in self._moves(ready, done):
+            for state in self._explanations(number, common, recent) if happens else (None,):
+                stages = () if state is None else self._stages(number, state, common, recent)
+                if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
                     return True
         self._failed.add((done, common, recent))
         return False
+
+    def _moves(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
+        """The writes that can come next, and whether they happen. After a restart, in another order."""
+        if any(self._is_hopeless(number, done) for number in ready):
+            return []
+        writes = [number for number in ready if self._writes >> number & 1]
+        moves = [(i, happens) for i in writes for happens in (False, True) if happens or not self._history[i].known]
+        if restarts := self._restarts.get(self._history[ready[0]].round, 0):
+            Random(restarts + done).shuffle(moves)
+        return moves
 
     def _is_hopeless(self, number: int, done: int) -> bool:
         """Is it an unexplained read, and did all remaining writes begin after it?"""

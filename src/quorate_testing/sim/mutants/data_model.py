@@ -15,13 +15,14 @@ from quorate.node.serving import coordinator
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.storage.recent_operations import RecentOperations
+from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
 from quorate_testing.sim.options import SimOptions
 
 
-def _of_model(bug: str, *features: str) -> Callable[[Plant], Plant]:
-    options = SimOptions(workload="mixed", features=features)
+def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] = KINDS) -> Callable[[Plant], Plant]:
+    options = SimOptions(workload="mixed", features=features, nodes=nodes, faults=faults)
     return mutant(bug, ("model",), options, "few seeds enable all the features that it needs")
 
 
@@ -57,7 +58,12 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     patches.replace(CellOperation, "_read", read)
 
 
-@_of_model("A change of conflicts takes effect at once, without a plan.", "counter", "conversion", "race", "fault")
+@_of_model(
+    "A change of conflicts takes effect at once, without a plan.",
+    *("counter", "lww", "conversion", "race", "fault"),
+    nodes=5,
+    faults=("partition",),
+)
 def conflicts_change_without_a_plan(patches: Patches) -> None:
     patches.replace(bucket_changes, "_is_harmless", lambda *arguments: True)
 
@@ -77,7 +83,12 @@ def registers_have_no_copies(patches: Patches) -> None:
     patches.replace(regions.RegionalLists, "copying", lambda self, n, bits: [])
 
 
-@_of_model("A range trusts replicas that disagree.", "string", "none", "reset", "range", "race", "fault")
+@_of_model(
+    "A range trusts replicas that disagree.",
+    *("string", "none", "reset", "range", "race", "fault"),
+    nodes=3,
+    faults=("loss", "one way"),
+)
 def a_range_shows_undecided_values(patches: Patches) -> None:
     def candidates(self: Any, partition: int, merged: Any) -> Any:
         return [(partition, item.key, item.digest or 1) for item in merged if item.live]
@@ -85,7 +96,12 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
     patches.replace(Listing, "_candidates", candidates)
 
 
-@_of_model("Fallbacks alone acknowledge a delete.", "string", "siblings", "reset", "fault")
+@_of_model(
+    "Fallbacks alone acknowledge a delete.",
+    *("string", "siblings", "reset", "race", "fault"),
+    nodes=6,
+    faults=("homes",),
+)
 def a_delete_needs_no_replica(patches: Patches) -> None:
     patches.replace(coordinator, "needs_replica", lambda *arguments: False)
 
@@ -96,10 +112,15 @@ def an_old_repeat_is_applied_again(patches: Patches) -> None:
         patches.replace(RecentOperations, name, lambda *arguments: False)
 
 
-@_of_model('A FLUSHALL that has deleted some keys reports "not done".', "string", "flush", "fault")
-def a_partial_flush_is_not_done(patches: Patches) -> None:
+@_of_model(
+    'A command that has done a part of its work reports "not done".',
+    *("string", "none", "rename", "flush", "fault"),
+    nodes=5,
+    faults=("homes", "loss"),
+)
+def a_partial_command_is_not_done(patches: Patches) -> None:
     async def outcome(self: Session, operation: Any) -> Any:
         result = await genuine(self, operation)
-        return Failure("unavailable", result.message) if self.progress and isinstance(result, Failure) else result
+        return Failure("unavailable", result.message) if self.has_written and isinstance(result, Failure) else result
 
     genuine = patches.replace(Session, "outcome", outcome)

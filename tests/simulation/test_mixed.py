@@ -1,0 +1,56 @@
+"""The mixed workload passes, is deterministic, and finds each planted bug of the data model."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from quorate_testing.cli.sim_command import sim_command
+from quorate_testing.sim.batch import run_twice
+from quorate_testing.sim.mutants.hunt import SEEDS_MAX, hunt
+from quorate_testing.sim.mutants.registry import mutants, named
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.replay import replay_command
+from quorate_testing.sim.run import run
+from tests.sampling import sampled
+
+MIXED = SimOptions(workload="mixed")
+
+CAUGHT_BY = {
+}
+"""A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""
+
+
+@pytest.mark.parametrize("seed", sampled(range(40), every=5))
+def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
+    outcome = run(seed, MIXED)
+    assert outcome.violations == [], replay_command(seed, MIXED)
+    assert outcome.operations["put ok"] > 10
+
+
+def test_two_processes_produce_the_same_run() -> None:
+    options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
+    assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]
+
+
+def test_the_report_counts_the_pairs_of_features_that_met(tmp_path) -> None:
+    report = tmp_path / "report.json"
+    arguments = "--workload mixed --features counter,expire,lww --seed 1 --runs 2 --seconds 20 --jobs 1 --report"
+    result = CliRunner().invoke(sim_command, [*arguments.split(), str(report)], standalone_mode=False)
+    assert result.return_value == 0, result.output
+    assert set(json.loads(report.read_text())["pairs"]) == {"counter + lww", "counter + expire", "lww + expire"}
+
+
+def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
+    assert set(CAUGHT_BY) == {name for name, one in mutants().items() if one.options.workload == "mixed"}
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("name", CAUGHT_BY)
+def test_a_planted_bug_is_found(name: str) -> None:
+    mutant = named(name)
+    found = hunt(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
+    assert found.check == "model", mutant.bug
+    assert run(found.seed, mutant.options).violations == [], "the seed passes without the bug"
