@@ -19,6 +19,18 @@ from tests.sampling import sampled
 MIXED = SimOptions(workload="mixed")
 
 CAUGHT_BY = {
+    "a-reset-counts-increments-again": 8,
+    "a-write-after-the-expiry-deletes-the-old-value": 1,
+    "expiry-is-not-decided": 1,
+    "the-buckets-ttl-does-not-restart": 1,
+    "a-stale-coordinator-does-not-read-first": 1,
+    "a-conversion-drops-a-live-value": 7,
+    "a-register-has-two-quorums": 6,
+    "registers-have-no-copies": 1,
+    "a-range-shows-undecided-values": 1,
+    "a-delete-needs-no-replica": 10,
+    "an-old-repeat-is-applied-again": 7,
+    "a-partial-command-is-not-done": 11,
 }
 """A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""
 

@@ -285,7 +285,9 @@ class MixedSimulation:
             bucket = act.rng.choice(self._buckets)
             kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
             self._busy += 1
-            self.loop.after_ms(act.rng.choice(PAUSES_MS), lambda: self._convert(bucket, kind))
+            self.loop.after_ms(
+                act.rng.choice((*PAUSES_MS, 300.0, 1_500.0, 2_500.0)), lambda: self._convert(bucket, kind)
+            )
 
     def _convert(self, bucket: Bucket, kind: str) -> None:
         self._busy -= 1

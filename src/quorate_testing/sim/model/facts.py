@@ -103,12 +103,12 @@ def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> li
     late = {at: lifetime.end.is_before(at, choose) for at in dict.fromkeys(fact.at for fact in facts)}
     left = [fact for fact in facts if late[fact.at] and fact.value is not lifetime]
     # As with a delete, an increment that the command had not seen may count, if its counter is used again.
-    counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int)}
+    counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int) and lifetime.own}
     unseen = [
         fact
         for fact in facts
         if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.at]
-        if fact.at != LONG_AGO and fact.write not in lifetime.saw
+        if fact.at != LONG_AGO and fact.write not in lifetime.saw and not fact.at.surely_before(lifetime.since)
     ]
     return left + [fact for fact in unseen if choose.maybe()]
 

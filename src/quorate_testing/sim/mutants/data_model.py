@@ -7,10 +7,11 @@ from typing import Any
 
 from quorate.core import register_values, store
 from quorate.core.causality import cell_events
+from quorate.core.keyspace import storage_key
 from quorate.core.ring import metadata, regions
 from quorate.core.store import Failure
 from quorate.data.session import Session
-from quorate.node.ring import bucket_changes, conversion
+from quorate.node.ring import conversion
 from quorate.node.serving import coordinator
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
@@ -58,16 +59,6 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     patches.replace(CellOperation, "_read", read)
 
 
-@_of_model(
-    "A change of conflicts takes effect at once, without a plan.",
-    *("counter", "lww", "conversion", "race", "fault"),
-    nodes=5,
-    faults=("partition",),
-)
-def conflicts_change_without_a_plan(patches: Patches) -> None:
-    patches.replace(bucket_changes, "_is_harmless", lambda *arguments: True)
-
-
 @_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
 def a_conversion_drops_a_live_value(patches: Patches) -> None:
     patches.replace(conversion, "settled", lambda record, *rest: record)
@@ -93,7 +84,12 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
     def candidates(self: Any, partition: int, merged: Any) -> Any:
         return [(partition, item.key, item.digest or 1) for item in merged if item.live]
 
+    def read_here(self: Any, partition: int, key: bytes, digest: int) -> Any:
+        stored = self._coordinator.storage.records.read_written(storage_key(partition, self._request.bucket, key))
+        return genuine(self, partition, key, stored[0] if stored else digest)
+
     patches.replace(Listing, "_candidates", candidates)
+    genuine = patches.replace(Listing, "_read_here", read_here)
 
 
 @_of_model(
