@@ -7,21 +7,23 @@ from typing import Any
 
 from quorate.core import register_values, store
 from quorate.core.causality import cell_events
+from quorate.core.keyspace import storage_key
 from quorate.core.ring import metadata, regions
 from quorate.core.store import Failure
 from quorate.data.session import Session
-from quorate.node.ring import bucket_changes, conversion
+from quorate.node.ring import conversion
 from quorate.node.serving import coordinator
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.storage.recent_operations import RecentOperations
+from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
 from quorate_testing.sim.options import SimOptions
 
 
-def _of_model(bug: str, *features: str) -> Callable[[Plant], Plant]:
-    options = SimOptions(workload="mixed", features=features)
+def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] = KINDS) -> Callable[[Plant], Plant]:
+    options = SimOptions(workload="mixed", features=features, nodes=nodes, faults=faults)
     return mutant(bug, ("model",), options, "few seeds enable all the features that it needs")
 
 
@@ -57,11 +59,6 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     patches.replace(CellOperation, "_read", read)
 
 
-@_of_model("A change of conflicts takes effect at once, without a plan.", "counter", "conversion", "race", "fault")
-def conflicts_change_without_a_plan(patches: Patches) -> None:
-    patches.replace(bucket_changes, "_is_harmless", lambda *arguments: True)
-
-
 @_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
 def a_conversion_drops_a_live_value(patches: Patches) -> None:
     patches.replace(conversion, "settled", lambda record, *rest: record)
@@ -77,15 +74,30 @@ def registers_have_no_copies(patches: Patches) -> None:
     patches.replace(regions.RegionalLists, "copying", lambda self, n, bits: [])
 
 
-@_of_model("A range trusts replicas that disagree.", "string", "none", "reset", "range", "race", "fault")
+@_of_model(
+    "A range trusts replicas that disagree.",
+    *("string", "none", "reset", "range", "race", "fault"),
+    nodes=3,
+    faults=("loss", "one way"),
+)
 def a_range_shows_undecided_values(patches: Patches) -> None:
     def candidates(self: Any, partition: int, merged: Any) -> Any:
         return [(partition, item.key, item.digest or 1) for item in merged if item.live]
 
+    def read_here(self: Any, partition: int, key: bytes, digest: int) -> Any:
+        stored = self._coordinator.storage.records.read_written(storage_key(partition, self._request.bucket, key))
+        return genuine(self, partition, key, stored[0] if stored else digest)
+
     patches.replace(Listing, "_candidates", candidates)
+    genuine = patches.replace(Listing, "_read_here", read_here)
 
 
-@_of_model("Fallbacks alone acknowledge a delete.", "string", "siblings", "reset", "fault")
+@_of_model(
+    "Fallbacks alone acknowledge a delete.",
+    *("string", "siblings", "reset", "race", "fault"),
+    nodes=6,
+    faults=("homes",),
+)
 def a_delete_needs_no_replica(patches: Patches) -> None:
     patches.replace(coordinator, "needs_replica", lambda *arguments: False)
 
@@ -96,10 +108,15 @@ def an_old_repeat_is_applied_again(patches: Patches) -> None:
         patches.replace(RecentOperations, name, lambda *arguments: False)
 
 
-@_of_model('A FLUSHALL that has deleted some keys reports "not done".', "string", "flush", "fault")
-def a_partial_flush_is_not_done(patches: Patches) -> None:
+@_of_model(
+    'A command that has done a part of its work reports "not done".',
+    *("string", "none", "rename", "flush", "fault"),
+    nodes=5,
+    faults=("homes", "loss"),
+)
+def a_partial_command_is_not_done(patches: Patches) -> None:
     async def outcome(self: Session, operation: Any) -> Any:
         result = await genuine(self, operation)
-        return Failure("unavailable", result.message) if self.progress and isinstance(result, Failure) else result
+        return Failure("unavailable", result.message) if self.has_written and isinstance(result, Failure) else result
 
     genuine = patches.replace(Session, "outcome", outcome)
