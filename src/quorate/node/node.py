@@ -122,7 +122,6 @@ class Node:
         )
         self._make_background_work()
         self._make_transactions()
-        self._forwards_seen: dict[tuple[int, int], bool] = {}
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
         self.change_lifetime = self.coordinator.change_lifetime
@@ -410,6 +409,7 @@ class Node:
         self.ring_service.conversion.finish_transactions = self.recovery.finish
 
     def _register_handlers(self) -> None:
+        self._forwards_seen: dict[tuple[int, int], bool] = {}
         on_reply = self.peers.dispatch.on_reply
         exchanges = self.exchanges
         replica, inspection = self.replica, self.inspection
