@@ -4,6 +4,10 @@ A write replaces only what the nodes that store it hold. A value that fallbacks 
 is shown in its place. A removal would leave the older value in view when the replicas return, and so would a value that
 expires. Both are therefore refused without replicas, unless their context names what they replace.
 
+One replica that holds the key is enough, so both sides of a partition stay writable: it removes what it has, and a
+write that it has not received counts as concurrent. A replica that holds nothing may have missed the value, and needs
+others (`overlap`).
+
 Rejected: removing by time when the replicas return. A fast clock would then remove writes that came later.
 """
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.buckets import BucketProperties
 from quorate.core.keyspace import split_name
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
@@ -34,7 +33,7 @@ class Partitioned:
     """Four nodes, of which three are replicas of `name`. The partition leaves one of them on one side."""
 
     def __init__(self, name: str) -> None:
-        self.cluster = SmallCluster(size=4, defaults=BucketProperties(w=1))  # So that both sides accept removals.
+        self.cluster = SmallCluster(size=4)
         bucket, key = split_name(name.encode())
         coordinator = self.cluster.nodes[1].coordinator
         replicas = coordinator.place(self.cluster.nodes[1].view.bucket(bucket), bucket, key)[1].replicas
@@ -65,7 +64,6 @@ class Partitioned:
             assert not re.match("[A-Z]+ ", reply), reply
 
     def part(self) -> None:
-        self.cluster.world.run(10)
         for one in self._one_side:
             for other in set(self.cluster.nodes) - set(self._one_side):
                 self.cluster.cut(one, other)

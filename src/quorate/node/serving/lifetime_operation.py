@@ -23,12 +23,10 @@ from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.record import decode_record, encode_record
-from quorate.core.removals import overlap
 from quorate.core.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.put_operation import PutOperation
 from quorate.node.serving.put_plan import plan_record
-from quorate.node.serving.witnesses import Witnesses
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -76,7 +74,8 @@ class LifetimeOperation:
         if self._request.strings_only and result.collection is not None:
             self._reply(LifetimeResult([], result.collection))
             return
-        if self._request.expiry_ms and not self._cells_done and self._may_miss_values(get, bucket, placement):
+        only_fallbacks = all(one in get.unknowing for one in get.answers)
+        if self._request.expiry_ms and not self._cells_done and only_fallbacks:
             self._reply(coordinator.lacks_replica(placement))
             return
         if not get.merged or coordinator.view.version != get.version:
@@ -99,16 +98,6 @@ class LifetimeOperation:
             return
         put_result = PutResult(context_of(changed), len(changed.siblings))
         self._write(bucket, placement, get.key, encode_record(changed), put_result)
-
-    def _may_miss_values(self, get: GetOperation, bucket: BucketView, placement: Placement) -> bool:
-        """True if too few replicas are in reach to find every value that has to expire (`core.removals`)."""
-        needed = overlap(len(placement.replicas), bucket.w, bucket.w)
-        knowing = sum(one not in get.unknowing for one in get.answers)
-        if knowing >= needed:
-            return False
-        return not knowing or not Witnesses(self._coordinator, placement, get.key, needed).may_suffice(
-            self._coordinator
-        )
 
     def _change_cells(self) -> None:
         """A key with cells gets its lifetime in one event. Quorate 0.1 leaves out the string beside a counter."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from quorate.core.errors import StorageError
 from quorate.core.removals import is_removal, overlap
-from quorate.core.store import PutRequest
+from quorate.core.store import PutRequest, got
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -48,8 +49,19 @@ def witnesses_of(
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
-        return Witnesses(coordinator, placement, key, overlap(len(placement.replicas), bucket.w, w))
+        witnesses = Witnesses(coordinator, placement, key, overlap(len(placement.replicas), bucket.w, w))
+        if witnesses.may_suffice(coordinator) or not _holds_value(coordinator, key):
+            return witnesses
+        return Witnesses(coordinator, placement, key, 1)
     # One replica is enough for a value that expires: what it misses stays as a sibling, and nothing deleted returns.
     if placement.coordinates and not coordinator.filling.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
     return Witnesses(coordinator, placement, key, 1)
+
+
+def _holds_value(coordinator: Coordinator, key: bytes) -> bool:
+    try:
+        record = coordinator.storage.records.previous(key)[0]
+    except StorageError:
+        return False
+    return got(record, 0, coordinator.ports.clock.wall_ms()).found

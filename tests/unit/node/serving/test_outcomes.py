@@ -282,8 +282,18 @@ def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write:
     cluster.stop(first, second, cluster.others[0])  # The fallback has the hint.
     cluster.resume(last)
     for node in (cluster.others[1], cluster.replicas[2]):
-        cluster.do(node, write)
         assert str(cluster.do(node, removal)).startswith("UNAVAILABLE")
+
+
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k", "PEXPIRE b:k 5"])
+def test_one_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
+    cluster = Cluster(5, "siblings")
+    fallback = cluster.others[0]
+    cluster.do(fallback, "SET b:k v")
+    cluster.stop(*cluster.replicas[:2])
+    assert not isinstance(cluster.do(fallback, removal), Exception)
+    cluster.resume(*cluster.replicas[:2])
+    assert cluster.values(fallback, KEY) == []
 
 
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "SREM b:k m"])
