@@ -155,3 +155,14 @@ def test_feature_level_1_neither_stores_receipts_nor_repeats() -> None:
     scene.fail("kill", 1)
     assert [reply.kind for reply in scene.replies] == ["unknown"]
     assert not any(decode_register(body).senders for body in scene.cluster.bodies(b"k") if body)
+
+
+@pytest.mark.parametrize("apart_ms", range(4))
+def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: int) -> None:
+    scene = Scene()
+    scene.cluster.muted.add(scene.proposer)
+    for node in (scene.second, scene.origin):
+        scene.cluster.nodes[node].coordinator.put(INCREMENT, scene.replies.append, remaining_ms=1_000)
+        scene.cluster.world.run(apart_ms)
+    scene.cluster.world.run(500)
+    assert sorted(reply.outcomes for reply in scene.replies) == [(1,), (2,)]
