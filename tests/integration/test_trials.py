@@ -53,6 +53,17 @@ def test_a_trial_finds_nothing(trial: str) -> None:
 
 
 @pytest.mark.slow
+def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
+    need("ip", "nft")
+    report = run("transactions", 4)
+    if report.skipped:
+        pytest.skip(report.skipped[0])
+    assert report.violations == [], report.folder
+    assert report.cycles == 4
+    assert report.operations["sums checked"] > 0 and report.operations["backups restored"] > 0
+
+
+@pytest.mark.slow
 def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen() -> None:
     taken: list[bytes] = []
 

@@ -19,12 +19,13 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 
-OPTIONS: Final = SimOptions(workload="transactions", seconds=10)
+CALM: Final = SimOptions(workload="transactions", seconds=4, clients=8, faults=())
+STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
 
-@mutant("A key that a transaction only reads or watches gets no intent.", CHECKS, OPTIONS, WHY)
+@mutant("A key that a transaction only reads or watches gets no intent.", CHECKS, CALM, WHY)
 def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     def commit(self: Any, request: CommitRequest, reply: Any) -> None:
         genuine(self, request._replace(reads={}), reply)
@@ -32,7 +33,7 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     genuine = patches.replace(committer.Committer, "commit", commit)
 
 
-@mutant("An intent is stored although its key has changed since it was read.", CHECKS, OPTIONS, WHY)
+@mutant("An intent is stored although its key has changed since it was read.", CHECKS, CALM, WHY)
 def an_intent_ignores_the_version(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None), step)
@@ -40,7 +41,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("An intent replaces that of another transaction.", CHECKS, OPTIONS, WHY)
+@mutant("An intent replaces that of another transaction.", CHECKS, CALM, WHY)
 def an_intent_replaces_another(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         if value.pending is not None:
@@ -50,7 +51,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("A transaction commits although its primary has changed.", CHECKS, OPTIONS, WHY)
+@mutant("A transaction commits although its primary has changed.", CHECKS, CALM, WHY)
 def the_commit_ignores_the_version(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
@@ -58,7 +59,7 @@ def the_commit_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("An abort leaves the primary's version as it is, so a late commit succeeds.", CHECKS, OPTIONS, WHY)
+@mutant("An abort leaves the primary's version as it is, so a late commit succeeds.", CHECKS, STRUCK, WHY)
 def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     def verdict(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         found = genuine(value, request, replace(step, action=CHECK))
@@ -67,12 +68,12 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     genuine = patches.replace(intents, "_verdict", verdict)
 
 
-@mutant("A read returns the value under an intent without asking the primary.", CHECKS, OPTIONS, WHY)
+@mutant("A read returns the value under an intent without asking the primary.", CHECKS, CALM, WHY)
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
 
 
-@mutant("A write of one key goes ahead under an intent.", CHECKS, OPTIONS, WHY)
+@mutant("A write of one key goes ahead under an intent.", CHECKS, CALM, WHY)
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
         result = genuine(value, request)
@@ -83,7 +84,7 @@ def writes_ignore_intents(patches: Patches) -> None:
     genuine = patches.replace(intents, "apply", apply)
 
 
-@mutant("A transaction that only reads does not check its keys a second time.", CHECKS, OPTIONS, WHY)
+@mutant("A transaction that only reads does not check its keys a second time.", CHECKS, CALM, WHY)
 def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     async def are_unchanged(self: Attempts, seen: Any) -> bool:
         return True
@@ -91,7 +92,7 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     patches.replace(Attempts, "are_unchanged", are_unchanged)
 
 
-@mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, OPTIONS, WHY)
+@mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, STRUCK, WHY)
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         marks = value.pending.marks if value.pending is not None else ()
@@ -100,7 +101,7 @@ def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("A mark is removed although some keys have not confirmed their intents' resolution.", CHECKS, OPTIONS, WHY)
+@mutant("A mark is removed although some keys have not confirmed their intents' resolution.", CHECKS, STRUCK, WHY)
 def a_mark_goes_before_its_intents(patches: Patches) -> None:
     async def send_to_all(*arguments: Any) -> bool:
         await genuine(*arguments)
@@ -109,7 +110,7 @@ def a_mark_goes_before_its_intents(patches: Patches) -> None:
     genuine = patches.replace(committer, "send_to_all", send_to_all)
 
 
-@mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, OPTIONS, WHY)
+@mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, STRUCK, WHY)
 def a_resolution_takes_any_intent(patches: Patches) -> None:
     def resolve(value: RegisterValue, key: bytes, step: Any) -> None:
         intent = value.pending.intent if value.pending is not None else None
@@ -118,7 +119,7 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
     genuine = patches.replace(intents, "_resolve", resolve)
 
 
-@mutant("A commit that got no answer counts as aborted, and the transaction runs again.", CHECKS, OPTIONS, WHY)
+@mutant("A commit that got no answer counts as aborted, and the transaction runs again.", CHECKS, STRUCK, WHY)
 def an_unanswered_commit_counts_as_aborted(patches: Patches) -> None:
     async def ask_primary(*arguments: Any) -> int:
         return ABORTED
@@ -126,12 +127,12 @@ def an_unanswered_commit_counts_as_aborted(patches: Patches) -> None:
     patches.replace(committer, "ask_primary", ask_primary)
 
 
-@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), OPTIONS, WHY)
+@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), STRUCK, WHY)
 def nothing_is_recovered_in_the_background(patches: Patches) -> None:
     patches.replace(Recovery, "start", lambda self: None)
 
 
-@mutant("A restore discards all intents, also those of committed transactions.", ("backup",), OPTIONS, WHY)
+@mutant("A restore discards all intents, also those of committed transactions.", ("backup",), STRUCK, WHY)
 def a_restore_discards_all_intents(patches: Patches) -> None:
     def restored(key: bytes, body: bytes, body_of: Any) -> Any:
         return genuine(key, body, lambda name: None)
@@ -139,7 +140,7 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
     genuine = patches.replace(intents, "restored", restored)
 
 
-@mutant("Transactions go on while the nodes copy their stores.", ("backup",), OPTIONS, WHY)
+@mutant("Transactions go on while the nodes copy their stores.", ("backup",), CALM, WHY)
 def a_backup_does_not_pause_transactions(patches: Patches) -> None:
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
     patches.replace(BackupPause, "freeze", lambda self: None)

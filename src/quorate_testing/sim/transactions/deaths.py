@@ -1,20 +1,22 @@
 """Strikes the coordinator of a transaction between two of its steps.
 
 Faults that come at a random time almost never hit the milliseconds of a commit. These come a drawn number of callbacks
-after a request has arrived. A coordinator that is only paused or cut off is the harder case: it goes on after other
-nodes have given its transaction up.
+after a request has arrived, or when its intents or its mark appear. A coordinator that is only paused or cut off is the
+harder case: it goes on after other nodes have aborted its transaction.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.random_streams import SeededRng
-from quorate_testing.sim.transactions.leftovers import progress
+from quorate_testing.sim.transactions.leftovers import AFTER_COMMIT, BEFORE_COMMIT, progress
 
-CALLBACKS_MAX: Final = (12, 30, 60)
+CALLBACKS_MAX: Final = 30
+LOOK_INTERVAL_MS_MAX: Final = 20.0
 ABSENCES_MS: Final = (50.0, 400.0, 1_500.0, 4_000.0)
 BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 """Each occurs only if the options allow this kind of fault."""
@@ -40,16 +42,28 @@ class Deaths:
         self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         self._named += 1
         fault = self._scene.occurrence(f"t{self._named}")
-        if fault is not None and not process.fuse:
-            callbacks = 2 + fault.rng.below(fault.rng.choice(CALLBACKS_MAX))
-            process.light_fuse(callbacks, lambda: self._strike(number, fault))
+        if fault is None:
+            return
+        blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, AFTER_COMMIT))
+        if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.5):
+            process.light_fuse(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._strike(number, blow, fault))
+        else:
+            self._await_step(number, step, lambda: self._strike(number, blow, fault), fault.rng.uniform(0.05, 0.2))
 
-    def _strike(self, number: int, fault: Occurrence) -> None:
+    def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
+        """Look again at growing intervals. A transaction that stores no intent is spared."""
+        cluster = self._scene.cluster
+        if progress(cluster, number) == step:
+            strike()
+        elif interval_ms < LOOK_INTERVAL_MS_MAX:
+            cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.05 * interval_ms))
+
+    def _strike(self, number: int, blow: str, fault: Occurrence) -> None:
         scene, cluster = self._scene, self._scene.cluster
         process = cluster.machines[number].process
-        if not scene.running or self._faults.skipping or process is None:
+        if not scene.running or self._faults.skipping or process is None or not process.alive:
             return
-        blow, for_ms = fault.rng.choice(self._blows), fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
+        for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
         others = [other for other in cluster.present() if other != number]
         step = f"coordinator struck {progress(cluster, number)}"
         self.counts[step] = self.counts.get(step, 0) + 1

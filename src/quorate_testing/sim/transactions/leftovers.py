@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.ports import Space
 from quorate.core.record_types import Pending
 from quorate.core.registers import pending_in
 from quorate_testing.sim.cluster import Cluster
+
+BEFORE_COMMIT: Final = "before the commit"
+AFTER_COMMIT: Final = "after the commit"
 
 
 def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
@@ -26,9 +31,10 @@ def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
 
 def progress(cluster: Cluster, coordinator: int) -> str:
     """How far the transactions of `coordinator` have come. A mark does not show whose it is."""
-    pending = [one for _, _, one in leftovers(cluster)]
+    nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
+    pending = [one for node in nodes for one in node.storage.registers.open.values()]
     marks = {mark.transaction for one in pending for mark in one.marks}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}
     if intents:
-        return "after the commit" if intents & marks else "before the commit"
+        return AFTER_COMMIT if intents & marks else BEFORE_COMMIT
     return "with only marks left" if marks else "with nothing stored"

@@ -31,7 +31,8 @@ LIMIT_MS: Final = 180_000
 """Of each wait for a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
 BACKUP_SHARE: Final = 0.3
-"""Of the seeds."""
+CONVERSION_SHARE: Final = 0.15
+"""Both are shares of the seeds."""
 BACKUP_INTERVAL_S: Final = 2.5
 RESTORED: Final = "-restored"
 
@@ -160,6 +161,12 @@ class TransactionSimulation:
 
     def _heal(self) -> None:
         self.wait(lambda: not self.load.under_way, "a request is never answered")
+        converted = self._rng.choice(BUCKETS)
+        if self._rng.chance(CONVERSION_SHARE):  # The faults have just ended, so intents and marks are left.
+            for conflicts in ("lww", "none"):
+                self._faults.scene.note(None, "conversion", f"{converted} gets conflicts={conflicts}")
+                self._operator.convert(converted, conflicts)
+                self._await_orders()
         self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
 
     def _judge(self) -> None:
