@@ -8,11 +8,10 @@ from __future__ import annotations
 from typing import Final
 
 from quorate_testing.sim.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Table, Words, spread
+from quorate_testing.sim.transactions.dialogue import YEAR_S, Answer, Dialogue, Table, Words, spread
 
 CHECK: Final = "bank"
 TOTAL: Final = 1_000
-YEAR_S: Final = 365 * 86_400
 CLOSE_ACCOUNT: Final = """
 local balance = redis.call('GET', KEYS[1])
 if not balance then return 0 end

@@ -13,19 +13,21 @@ from typing import Final
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.random_streams import SeededRng
-from quorate_testing.sim.transactions.leftovers import AFTER_COMMIT, BEFORE_COMMIT, progress
+from quorate_testing.sim.transactions.leftovers import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
+from quorate_testing.sim.transactions.load import Load
 
 CALLBACKS_MAX: Final = 30
 LOOK_INTERVAL_MS_MAX: Final = 20.0
-ABSENCES_MS: Final = (50.0, 400.0, 1_500.0, 4_000.0)
+ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
 BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 """Each occurs only if the options allow this kind of fault."""
 
 
 class Deaths:
-    def __init__(self, faults: Faults, rng: SeededRng, kinds: tuple[str, ...]) -> None:
+    def __init__(self, faults: Faults, load: Load, rng: SeededRng, kinds: tuple[str, ...]) -> None:
         self._faults = faults
         self._scene = faults.scene
+        self._load = load
         self._rng = rng
         self._blows = [blow for blow in BLOWS if blow in kinds]
         self._mean_interval_ms = rng.choice((500.0, 1_000.0, 3_000.0))
@@ -67,6 +69,9 @@ class Deaths:
         others = [other for other in cluster.present() if other != number]
         step = f"coordinator struck {progress(cluster, number)}"
         self.counts[step] = self.counts.get(step, 0) + 1
+        if (held := keys_held_by(cluster, number)) and fault.rng.chance(0.6):
+            key = fault.rng.choice(held)
+            cluster.loop.after_ms(fault.rng.exponential(10.0), lambda: self._load.touch(key, fault.rng))
         if blow == "pause":
             until_us = cluster.loop.now_us + int(1000 * for_ms)
             process.pause(until_us)

@@ -18,6 +18,8 @@ Dialogue = Generator[Sequence[Words] | float, list[Any], T]
 
 BUCKETS: Final = ("locks", "ledger")
 """Both have `conflicts=none`. The simulated operator changes n of the first."""
+YEAR_S: Final = 365 * 86_400
+"""A lifetime that ends in no run."""
 LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
 NOT_DONE: Final = ("UNAVAILABLE", "OVERLOADED", "LATE", "EXECABORT")
 SCRIPT: Final = """

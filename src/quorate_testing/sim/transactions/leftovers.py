@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
+from quorate.core.keyspace import split_storage_key
 from quorate.core.ports import Space
 from quorate.core.record_types import Pending
 from quorate.core.registers import pending_in
@@ -29,10 +30,20 @@ def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
     return found
 
 
+def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
+    """The keys with an intent of `coordinator`."""
+    held = [key for key, one in _open(cluster) if one.intent and one.intent.coordinator == coordinator]
+    return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
+
+
+def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
+    nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
+    return [item for node in nodes for item in node.storage.registers.open.items()]
+
+
 def progress(cluster: Cluster, coordinator: int) -> str:
     """How far the transactions of `coordinator` have come. A mark does not show whose it is."""
-    nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
-    pending = [one for node in nodes for one in node.storage.registers.open.values()]
+    pending = [one for _, one in _open(cluster)]
     marks = {mark.transaction for one in pending for mark in one.marks}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}
     if intents:

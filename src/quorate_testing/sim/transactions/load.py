@@ -12,7 +12,7 @@ from quorate_testing.sim.history import History
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
-from quorate_testing.sim.transactions.dialogue import LOST, Dialogue, Table, Words, in_buckets
+from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
 from quorate_testing.sim.transactions.games import choose_games
 
 T = TypeVar("T")
@@ -105,6 +105,11 @@ class Load:
         dialogue = rng.choice(self._turns).turn(SeededRng(rng.below(1 << 31)))
         self.names()
         self.converse(number, dialogue, go_on)
+
+    def touch(self, key: str, rng: SeededRng) -> None:
+        """Write a key without changing its value. That aborts a transaction which holds it for too long."""
+        if self._issuing and not self._resting and (number := self.any_node(rng)):
+            self.converse(number, self.table.command("EXPIRE", key, str(YEAR_S)), lambda _: None)
 
     def any_node(self, rng: SeededRng) -> int:
         """One that is ready; 0 if there is none."""

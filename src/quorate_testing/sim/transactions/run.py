@@ -63,7 +63,7 @@ class TransactionSimulation:
         self._changes = Changes(cluster, self._faults, streams)
         self._tuning = Tuning(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self._deaths = Deaths(self._faults, streams.stream("deaths"), options.faults)
+        self._deaths = Deaths(self._faults, self.load, streams.stream("deaths"), options.faults)
         self.load.on_transaction = self._deaths.on_transaction
         self._backs_up = self._rng.chance(BACKUP_SHARE)
         self._backups: list[BackupRun] = []
