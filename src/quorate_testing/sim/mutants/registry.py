@@ -35,6 +35,7 @@ SUBJECTS: Final = (
     "registers",
     "regions",
     "data_model",
+    "transactions",
 )
 PLAIN: Final = SimOptions()
 """The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""
