@@ -17,7 +17,7 @@ class Difference:
 
 DIFFERENCES = [
     Difference(
-        "`SET … NX`, `SET … XX`, `SETNX`, `HSETNX`, `RENAMENX`, `EXPIRE … NX`, `XX`, `GT`, `LT`",
+        "`SET … NX`, `SET … XX`, `SETNX`, `MSETNX`, `HSETNX`, `RENAMENX`, `EXPIRE … NX`, `XX`, `GT`, `LT`",
         """
         SET key value NX
         SET key value XX
@@ -30,12 +30,6 @@ DIFFERENCES = [
         PEXPIREAT key unix_ms XX
         """,
         conditional=True,
-    ),
-    Difference(
-        "`MSETNX`",
-        """
-        MSETNX key value key value
-        """,
     ),
     Difference("`MULTI`, `MSET`"),
     Difference(

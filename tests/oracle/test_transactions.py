@@ -20,6 +20,8 @@ LIFETIME_MIN = 1_000
 """Greater numbers in a reply are lifetimes."""
 _LINES = [line for line in LINES if COMPARED.get(line.text.split()[0].encode()) not in (as_many, of_one_type)]
 """Without those whose replies are random."""
+_ON_ALL_KEYS = (b"SCAN", b"KEYS", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
+"""A `conflicts=none` bucket refuses them in the middle of a transaction."""
 
 
 def same_batch(redis: Any, quorate: Any) -> bool:
@@ -43,6 +45,7 @@ def random_transactions(random: Random) -> Episode:
     steps: list[Step] = []
     for _ in range(BATCHES_EACH):
         batch = [random.choice(_LINES).draw(random) for _ in range(random.randrange(8))]
+        batch[1:-1] = [one for one in batch[1:-1] if one[0].upper() not in _ON_ALL_KEYS]
         if random.random() < 0.1:
             batch.append([random.choice([b"MULTI", b"UNWATCH", b"NONSENSE"])])
         ending = random.choice([b"EXEC"] * 5 + [b"DISCARD"])

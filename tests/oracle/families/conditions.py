@@ -22,6 +22,7 @@ SETNX key value
 SETNX key value
 SETNX key
 MSETNX key value
+MSETNX key value key value
 MSETNX key value key
 HSETNX key field value
 HSETNX key field value
