@@ -1,0 +1,245 @@
+"""Count the instructions that three nodes execute for one request, here and in a release.
+
+    python benchmarks/instructions.py --release PATH [--requests 256] [--keep FOLDER]
+
+PATH is a checkout of the release after `make compile`. Exits with 1 if put, get, HSET or the conditional put needs over
+3% more instructions here. Unlike times, the counts hardly depend on what else the machine does. They leave out the
+kernel, reading the clock, and waiting for memory.
+
+The nodes run under callgrind (Debian: apt install valgrind libfaketime), which is about 50 times slower. Their clocks
+almost stand still, or timeouts and periodic work would distort the counts. One connection sends 16 requests at a time,
+on different keys that exist, with values of 100 bytes. Put and get are KV.PUT and KV.GET, as the Python client sends
+them. `--keep` saves the profiles, for callgrind_annotate.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import hiredis
+from local_nodes import free_base_port, say
+
+GROWTH_MAX = 1.03
+GUARDED = ("put", "get", "HSET", "conditional put")
+NODES = ("n1", "n2", "n3")
+DEPTH = 16
+KEYS = 64
+VALUE = "v" * 100
+FIELDS = [part for field in range(10) for part in (f"f{field}", VALUE)]
+START_RATE = 0.05
+COUNT_RATE = 0.000001
+"""The speed of the nodes' clocks while they start, and afterwards."""
+WAIT_S = 300
+
+Case = Callable[[int, Any], tuple[Any, ...]]
+"""The request for a key's number, given the last reply for this key. Redis's commands have names in upper case."""
+CASES: dict[str, Case] = {
+    "put": lambda key, _: ("KV.PUT", f"plain:{key}", VALUE, *operation(), *limit()),
+    "get": lambda key, _: ("KV.GET", f"plain:{key}", *limit()),
+    "SET": lambda key, _: ("SET", f"plain:{key}", VALUE),
+    "GET": lambda key, _: ("GET", f"plain:{key}"),
+    "SET EX": lambda key, _: ("SET", f"plain:e{key}", VALUE, "EX", 3600),
+    "INCR": lambda key, _: ("INCR", f"plain:c{key}"),
+    "HSET": lambda key, last: ("HSET", f"plain:h{key}", *(FIELDS if last is None else ("f0", os.urandom(100)))),
+    "HGETALL": lambda key, _: ("HGETALL", f"plain:h{key}"),
+    "conditional put": lambda key, last: (
+        "KV.PUT",
+        f"none:{key}",
+        VALUE,
+        "IF",
+        last or "ABSENT",
+        *operation(),
+        *limit(),
+    ),
+    "get, conflicts=none": lambda key, _: ("KV.GET", f"none:{key}", *limit()),
+}
+
+
+def operation() -> tuple[str, int]:
+    return "OP", random.randrange(10**18, 9 * 10**18)
+
+
+def limit() -> tuple[str, str]:
+    return "TIMEOUT", f"05000@{time.monotonic_ns() // 10**6:012}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--release", type=Path, required=True, help="a compiled checkout with its .venv")
+    parser.add_argument("--requests", type=int, default=256, help="of each kind")
+    parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
+    options = parser.parse_args()
+    if not shutil.which("valgrind"):
+        raise SystemExit("valgrind is missing")
+    pythons = {"release": str(options.release.absolute() / ".venv/bin/python"), "here": sys.executable}
+    for python in pythons.values():
+        check_compiled(python)
+    rounds = max(1, options.requests // KEYS)
+    with tempfile.TemporaryDirectory(prefix="quorate-instructions-") as temporary:
+        folder = options.keep or Path(temporary)
+        release, here = [measure(python, folder / side, rounds) for side, python in pythons.items()]
+    say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
+    for name in CASES:
+        say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
+    grown = [name for name in GUARDED if here[name] > GROWTH_MAX * release[name]]
+    if grown:
+        say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
+    return int(bool(grown))
+
+
+def check_compiled(python: str) -> None:
+    check = "from quorate._compiled import COMPILED; raise SystemExit(not COMPILED)"
+    if not Path(python).exists() or subprocess.run([python, "-c", check], check=False).returncode:
+        raise SystemExit(f"{python} does not run the compiled modules: run `make compile` in its checkout")
+
+
+def measure(python: str, folder: Path, rounds: int) -> dict[str, float]:
+    """Instructions of all nodes for one request of each case."""
+    quorate = [python, "-m", "quorate.cli.main"]
+    port = free_base_port()
+    folder.mkdir(parents=True)
+    create_cluster(quorate, folder, port)
+    set_clocks(folder, START_RATE)
+    counts = {}
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(started(under_callgrind(quorate, folder, name), folder)) for name in NODES]
+        for node in nodes:
+            wait_ready(node, folder)
+        redis, python = [
+            Client(stack.enter_context(socket.create_connection(("127.0.0.1", port + 1), WAIT_S))) for _ in range(2)
+        ]
+        redis.wait_connected()
+        set_clocks(folder, COUNT_RATE)
+        time.sleep(2)  # One tick under load would make a node time only some of its requests from then on.
+        python.exchange([("KV.CLUSTER", "UNORDERED")])
+        clients = {name: redis if name.isupper() else python for name in CASES}
+        replies = {name: clients[name].run(case, [None] * KEYS, 2) for name, case in CASES.items()}
+        tell(nodes, "instrumentation", "on")
+        for number, (name, case) in enumerate(CASES.items(), 1):
+            tell(nodes, "zero")
+            clients[name].run(case, replies[name], rounds)
+            tell(nodes, "dump")
+            counts[name] = sum(total(folder / f"{node}.profile.{number}") for node in NODES) / (rounds * KEYS)
+    return counts
+
+
+def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
+    """Each side creates its own cluster, so it has its own formats."""
+    up = [*quorate, "up", "--json", "--partitions=16", f"--port={port}", f"--data={folder / 'data'}"]
+    with started(up, folder) as process:
+        wait_ready(process, folder)
+        settings = ["bucket", "set", "none", "conflicts=none", f"--node=127.0.0.1:{port + 1}"]
+        subprocess.run([*quorate, *settings], capture_output=True, check=True, timeout=WAIT_S)
+        process.terminate()
+        process.wait(WAIT_S)
+
+
+def set_clocks(folder: Path, rate: float) -> None:
+    """The nodes notice it within a second."""
+    (folder / "clock.new").write_text(f"+0 x{rate:f}\n")
+    (folder / "clock.new").replace(folder / "clock")
+
+
+def under_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
+    library = next(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1"), None)
+    if library is None:
+        raise SystemExit("libfaketime is missing")
+    return [
+        "env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={folder / 'clock'}", "FAKETIME_XRESET=1",
+        "FAKETIME_CACHE_DURATION=1", "PYTHONHASHSEED=0",
+        "valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--toggle-collect=clock_gettime",
+        "--collect-atstart=yes", f"--callgrind-out-file={folder / name}.profile",
+        *quorate, "start", f"--name={name}", f"--data={folder / 'data' / name}",
+        f"--cluster={folder / 'data/cluster.json'}", "--attached",
+    ]  # fmt: skip
+
+
+@contextmanager
+def started(command: list[str], folder: Path) -> Iterator[subprocess.Popen[bytes]]:
+    with (
+        (folder / "log").open("ab") as log,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process,
+    ):
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_ready(process: subprocess.Popen[bytes], folder: Path) -> None:
+    assert process.stdout is not None
+    if not any(json.loads(line)["event"] == "ready" for line in process.stdout):
+        raise SystemExit(f"a node did not start:\n{(folder / 'log').read_text()[-2000:]}")
+
+
+def tell(nodes: list[subprocess.Popen[bytes]], *command: str) -> None:
+    """Give callgrind a command in each node."""
+
+    def tell_one(node: subprocess.Popen[bytes]) -> None:
+        subprocess.run(["vgdb", f"--pid={node.pid}", *command], capture_output=True, check=True, timeout=WAIT_S)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(tell_one, nodes))
+
+
+def total(profile: Path) -> int:
+    (count,) = re.findall(rb"^totals: (\d+)", profile.read_bytes(), re.MULTILINE)
+    return int(count)
+
+
+class Client:
+    """Sends the same bytes to both sides."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+        self._reader = hiredis.Reader()
+
+    def wait_connected(self) -> None:
+        for _ in range(WAIT_S):
+            members = json.loads(self.exchange([("KV.STATUS",)])[0])["members"]
+            if all(len(member["report"].get("connected_to", [])) == len(NODES) - 1 for member in members):
+                return
+            time.sleep(1)
+        raise SystemExit("the nodes did not connect")
+
+    def run(self, case: Case, replies: list[Any], rounds: int) -> list[Any]:
+        """Send the request for each key, `rounds` times. Returns the last replies."""
+        for _ in range(rounds):
+            requests = [case(key, last) for key, last in enumerate(replies)]
+            replies = [reply for at in range(0, KEYS, DEPTH) for reply in self.exchange(requests[at : at + DEPTH])]
+        return replies
+
+    def exchange(self, requests: list[tuple[Any, ...]]) -> list[Any]:
+        self._connection.sendall(b"".join(map(hiredis.pack_command, requests)))
+        replies: list[Any] = []
+        while len(replies) < len(requests):
+            reply = self._reader.gets()
+            if reply is False:
+                received = self._connection.recv(1 << 16)
+                if not received:
+                    raise SystemExit("the node has closed the connection")
+                self._reader.feed(received)
+            elif isinstance(reply, Exception) or (requests[0][0] == "KV.PUT" and isinstance(reply, list)):
+                raise SystemExit(f"{requests[0][0]} failed: {reply}")
+            else:
+                replies.append(reply)
+        return replies
+
+
+if __name__ == "__main__":
+    sys.exit(main())
