@@ -29,9 +29,9 @@ from quorate._platform import usable_cores  # noqa: E402
 
 PACKED = "bdist_wheel" in sys.argv and os.environ.get("QUORATE_COMPILE") != "0" and build_path().exists()
 """Is this a wheel that contains the compiled modules?"""
-C_FLAGS = ["-O1", "-g0", "-w", "-fno-semantic-interposition", "-fvisibility=hidden"]
+C_FLAGS = ["-O1", "-g0", "-w", "-fno-plt", "-fno-semantic-interposition", "-fvisibility=hidden"]
 """For gcc and clang. The generated code mostly calls Python's C API, so -O3 compiles longer and runs no faster. The
-last two flags make calls between the modules direct."""
+last three flags make the calls of that API, and those between the modules, direct."""
 JOBS = min(usable_cores(), 16)
 """C files that are compiled at a time. The bound limits the memory that the compilers use together."""
 MYPY_FLAGS = [

@@ -18,14 +18,24 @@ Convert = Callable[[bytes], Any]
 
 INTEGER_DIGITS_MAX: Final = 19
 _CURSOR_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
+_MINUS: Final = 0x2D
+_ZERO: Final = 0x30
+_NINE: Final = 0x39
 
 
 def integer(text: bytes, name: str, least: int, most: int) -> int:
     """The integer in `text`, from `least` to `most`."""
-    digits = text[1:] if text[:1] == b"-" else text
-    if not digits.isdigit() or len(digits) > INTEGER_DIGITS_MAX:
+    end = len(text)
+    begin = 1 if end and text[0] == _MINUS else 0
+    at, number = begin, 0
+    # Digit by digit: compiled, that is several times faster than `isdigit` and `int`.
+    while at < end and at - begin < INTEGER_DIGITS_MAX and _ZERO <= text[at] <= _NINE:
+        number = number * 10 + text[at] - _ZERO
+        at += 1
+    if at == begin or at < end:
         raise CallerError(f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
-    number = int(text)
+    if begin:
+        number = -number
     if not least <= number <= most:
         raise CallerError(f"{name} must be from {least} to {most}; got {number}")
     return number

@@ -30,7 +30,9 @@ _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 _MARKER: Final = Struct(">Q")
 HEADER_BYTES: Final = _HEADER.size
-_HASH_OF_ZERO: Final = _hash(_MARKER.pack(0))
+_pack_header: Final = _HEADER.pack
+_pack_marker: Final = _MARKER.pack
+_HASH_OF_ZERO: Final = _hash(_pack_marker(0))
 
 
 def digest_of(key: bytes, body: bytes) -> int:
@@ -44,7 +46,7 @@ def pack(digest: int, local_actor: int, body: bytes) -> bytes:
     check = digest
     if local_actor:
         check ^= _mix(local_actor)
-    return _HEADER.pack(_FORMAT, check, local_actor) + body
+    return _pack_header(_FORMAT, check, local_actor) + body
 
 
 def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
@@ -65,7 +67,7 @@ def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
 def _mix(local_actor: int) -> int:
     # xxh3 of eight bytes is a bijection that spreads every bit, unlike a bare multiplication, whose top bit goes
     # nowhere else: there, two flipped bits could cancel out.
-    return _hash(_MARKER.pack(local_actor)) ^ _HASH_OF_ZERO
+    return _hash(_pack_marker(local_actor)) ^ _HASH_OF_ZERO
 
 
 def _damaged(key: bytes, stored: bytes, reason: str) -> DamagedRecord:

@@ -34,18 +34,16 @@ ALL_BUCKETS: Final = b""
 """In requests that list keys."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
-_FORBIDDEN_IN_BUCKET: Final = frozenset(range(0x20)) | {0x3A, 0x7F}
+_SPACE: Final = 0x20
+_COLON: Final = 0x3A
+_OPENING_BRACE: Final = 0x7B
+_DELETE: Final = 0x7F
 
 
 def split_name(name: bytes) -> tuple[bytes, bytes]:
     """(bucket, key) of a RESP name. Raises `CallerError` if the key is too long."""
     bucket, colon, key = name.partition(b":")
-    if (
-        not colon
-        or not 1 <= len(bucket) <= BUCKET_NAME_BYTES_MAX
-        or not _FORBIDDEN_IN_BUCKET.isdisjoint(bucket)
-        or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX]))
-    ):
+    if not colon or not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX])):
         bucket, key = DEFAULT_BUCKET, name
     if len(key) > KEY_BYTES_MAX:
         check_key(key)
@@ -73,8 +71,8 @@ def slot_of_name(name: bytes) -> int:
 
     Only the text between the first `{` and the next `}` counts, if there is any.
     """
-    opening = name.find(b"{")
-    if opening >= 0:
+    if _OPENING_BRACE in name:
+        opening = name.find(b"{")
         closing = name.find(b"}", opening + 1)
         if closing > opening + 1:
             return crc_hqx(name[opening + 1 : closing], 0) & _SLOT_MASK
@@ -101,7 +99,7 @@ def check_tag(bucket: bytes, prefix: bytes) -> int:
 
 def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
     """partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
-    return b"%b%c%b%b" % (partition.to_bytes(2, "big"), len(bucket), bucket, key)
+    return b"%b%b%b%b" % (partition.to_bytes(2, "big"), len(bucket).to_bytes(1, "big"), bucket, key)
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
@@ -118,7 +116,7 @@ def split_listed_key(bucket: bytes, key: bytes) -> tuple[bytes, bytes]:
 def split_storage_key(stored: bytes) -> tuple[int, bytes, bytes]:
     """(partition, bucket, key): the inverse of `storage_key`."""
     end = 3 + stored[2]
-    return int.from_bytes(stored[:2], "big"), stored[3:end], stored[end:]
+    return stored[0] << 8 | stored[1], stored[3:end], stored[end:]
 
 
 def is_storage_key(stored: bytes, partitions: int) -> bool:
@@ -143,13 +141,20 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def is_bucket_name(name: bytes) -> bool:
-    return 1 <= len(name) <= BUCKET_NAME_BYTES_MAX and _FORBIDDEN_IN_BUCKET.isdisjoint(name)
+    """True if `name` has a valid length, no colon and no control character."""
+    if not 1 <= len(name) <= BUCKET_NAME_BYTES_MAX:
+        return False
+    for at in range(len(name)):  # Compiled, an index is much faster than an iterator or a set.
+        byte = name[at]
+        if byte < _SPACE or byte in (_COLON, _DELETE):
+            return False
+    return True
 
 
 def check_bucket_name(bucket: bytes) -> None:
     if not 1 <= len(bucket) <= BUCKET_NAME_BYTES_MAX:
         raise CallerError(f"a bucket's name has 1 to {BUCKET_NAME_BYTES_MAX} bytes; this one has {len(bucket)}")
-    if not _FORBIDDEN_IN_BUCKET.isdisjoint(bucket):
+    if not is_bucket_name(bucket):
         raise CallerError("a bucket's name holds neither colons nor control characters")
 
 

@@ -70,9 +70,11 @@ def encode_record(record: Record) -> bytes:
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
-    siblings = aliased(clock, record.siblings)
-    if clock is not record.clock or siblings is not record.siblings:
-        record = Record(clock, siblings, record.cells)
+        record = Record(clock, record.siblings, record.cells)
+    siblings = record.siblings
+    encoded = aliased(clock, siblings)
+    if encoded is not siblings:
+        record = Record(clock, encoded, record.cells)
     return _encode(record)
 
 
@@ -112,13 +114,14 @@ def refuse_contradictions(record: Record) -> None:
 def _are_in_order(cells: Cells, clock: VersionVector) -> bool:
     """Nearly all have names of their own, and then their dots need not be compared. Every replica does this with every
     write, so it counts."""
-    name, last = b"", None
+    last_name, last = b"", None
     for cell in cells:
-        if cell.name <= name and last is not None and (cell.name < name or cell.dot <= last.dot):
+        name = cell.name
+        if name <= last_name and last is not None and (name < last_name or cell.dot <= last.dot):
             return False
         if clock.get(cell.actor, 0) < cell.counter:
             return False
-        name, last = cell.name, cell
+        last_name, last = name, cell
     return True
 
 

@@ -68,7 +68,7 @@ class _Timer:
         self.callback: Callable[[], None] | None = callback
 
     def __lt__(self, other: _Timer) -> bool:
-        return (self.deadline, self.order) < (other.deadline, other.order)
+        return self.deadline < other.deadline or (self.deadline == other.deadline and self.order < other.order)
 
     def cancel(self) -> None:
         """Idempotent; harmless after the callback has run."""

@@ -42,14 +42,16 @@ _ADVICE: Final = "hand back, unchanged, the context of a get or put of this key,
 
 def encode_context(context: Context) -> str:
     """The token of `context`: equal contexts have equal tokens, at most `CONTEXT_TOKEN_BYTES_MAX` long."""
-    if not context.clock and not context.key_hash:
+    clock = context.clock
+    if not clock and not context.key_hash:
         return ""
-    if len(context.clock) > CONTEXT_ENTRIES_MAX or not in_order(context.clock):
+    if len(clock) > CONTEXT_ENTRIES_MAX or not in_order(clock):
         context = _canonical(context)
-    fields = _encode((context.clock, context.time, context.key_hash, context.ended))
+        clock = context.clock
+    fields = _encode((clock, context.time, context.key_hash, context.ended))
     payload = _VERSION + (_with_marks(context, fields) if context.marks else fields)
-    encoded = b2a_base64(payload + xxh32_digest(payload), newline=False)
-    return encoded.rstrip(b"=").translate(_TO_URL).decode("ascii")
+    encoded = b2a_base64(payload + xxh32_digest(payload))
+    return encoded.rstrip(b"=\n").translate(_TO_URL).decode("ascii")
 
 
 def decode_context(token: str | bytes) -> Context:

@@ -28,11 +28,10 @@ quorums look fresher than they are when whole nodes stall.
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
-from math import frexp, inf
+from math import inf
 from operator import add
 from typing import Final, NamedTuple
 
@@ -55,11 +54,14 @@ LOWER_MS: Final[tuple[float, ...]] = (
 
 def bucket_of(milliseconds: float) -> int:
     """The bucket that a time (≥ 0) belongs to."""
-    mantissa, exponent = frexp(milliseconds)
-    if exponent <= LOWEST_EXPONENT or milliseconds <= 0.0:
+    scaled = milliseconds * (1 << -LOWEST_EXPONENT)
+    if scaled < 1.0:
         return 0
-    index = (exponent - 2 - LOWEST_EXPONENT) * STEPS + int(mantissa * (2 * STEPS))
-    return index if index < BUCKETS else BUCKETS - 1
+    for first in range(0, BUCKETS, STEPS):  # Compiled, this loop is faster than a call of `frexp`.
+        if scaled < 2.0:
+            return first + int((scaled - 1.0) * STEPS)
+        scaled /= 2
+    return BUCKETS - 1
 
 
 def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
@@ -91,9 +93,9 @@ class RoundTrips:
         self.count = 0
         self.least_ms = inf
         """The least round trip, as far as it was not the age of the reply."""
-        self.ages = array("I", bytes(array("I").itemsize * BUCKETS))
+        self.ages = [0] * BUCKETS
         """How many replies had which age."""
-        self.rests = array("I", bytes(array("I").itemsize * BUCKETS))
+        self.rests = [0] * BUCKETS
         """How many round trips were how long without the age of the reply."""
 
     def add(self, round_trip_ms: float, age_ms: float) -> None:
@@ -108,8 +110,8 @@ class RoundTrips:
         """Take in what `other` has counted."""
         self.count += other.count
         self.least_ms = min(self.least_ms, other.least_ms)
-        self.ages = array("I", map(add, self.ages, other.ages))
-        self.rests = array("I", map(add, self.rests, other.rests))
+        self.ages = list(map(add, self.ages, other.ages))
+        self.rests = list(map(add, self.rests, other.rests))
 
     def draws(self) -> tuple[Draw, Draw]:
         """(away, back)."""

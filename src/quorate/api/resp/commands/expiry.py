@@ -30,11 +30,12 @@ LIFETIME_OPTIONS: Final[dict[bytes, Convert]] = {
     b"PXAT": integer_option("PXAT", 1, _UNIX_MS_MAX),
 }
 _GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**LIFETIME_OPTIONS, b"PERSIST": flag}
+_EXCLUSIVE: Final = [*LIFETIME_OPTIONS, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     """The ttl (`data.lifetimes`) that the options of SET or GETEX ask for."""
-    given = [name for name in (*LIFETIME_OPTIONS, b"KEEPTTL", b"PERSIST") if name in options]
+    given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
         raise CallerError(f"options {given[0].decode()} and {given[1].decode()} exclude each other")
     if not given or given[0] not in LIFETIME_OPTIONS:
