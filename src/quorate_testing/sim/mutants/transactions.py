@@ -21,6 +21,7 @@ from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(workload="transactions", seconds=4, clients=8, faults=())
 STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
+PAUSED: Final = SimOptions(workload="transactions", seconds=10, nodes=7, faults=("pause",))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
@@ -59,7 +60,7 @@ def the_commit_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("An abort leaves the primary's version as it is, so a late commit succeeds.", CHECKS, STRUCK, WHY)
+@mutant("An abort leaves the primary's version as it is, so a late commit succeeds.", CHECKS, PAUSED, WHY)
 def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     def verdict(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         found = genuine(value, request, replace(step, action=CHECK))
@@ -68,7 +69,7 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     genuine = patches.replace(intents, "_verdict", verdict)
 
 
-@mutant("A read returns the value under an intent without asking the primary.", CHECKS, CALM, WHY)
+@mutant("A read returns the value under an intent without asking the primary.", CHECKS, STRUCK, WHY)
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
 
@@ -110,7 +111,7 @@ def a_mark_goes_before_its_intents(patches: Patches) -> None:
     genuine = patches.replace(committer, "send_to_all", send_to_all)
 
 
-@mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, STRUCK, WHY)
+@mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, PAUSED, WHY)
 def a_resolution_takes_any_intent(patches: Patches) -> None:
     def resolve(value: RegisterValue, key: bytes, step: Any) -> None:
         intent = value.pending.intent if value.pending is not None else None

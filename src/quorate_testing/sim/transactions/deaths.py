@@ -30,7 +30,7 @@ class Deaths:
         self._load = load
         self._rng = rng
         self._blows = [blow for blow in BLOWS if blow in kinds]
-        self._mean_interval_ms = rng.choice((500.0, 1_000.0, 3_000.0))
+        self._mean_interval_ms = rng.choice((700.0, 1_500.0, 3_000.0))
         self._next_us = 0
         self._named = 0
         self.counts: dict[str, int] = {}
@@ -41,13 +41,12 @@ class Deaths:
         process = cluster.machines[number].process
         if not (self._blows and self._scene.running) or cluster.loop.now_us < self._next_us or process is None:
             return
-        self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         self._named += 1
         fault = self._scene.occurrence(f"t{self._named}")
         if fault is None:
             return
-        blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, AFTER_COMMIT))
-        if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.5):
+        blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
+        if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.25):
             process.light_fuse(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._strike(number, blow, fault))
         else:
             self._await_step(number, step, lambda: self._strike(number, blow, fault), fault.rng.uniform(0.05, 0.2))
@@ -55,16 +54,19 @@ class Deaths:
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
         """Look again at growing intervals. A transaction that stores no intent is spared."""
         cluster = self._scene.cluster
+        if cluster.loop.now_us < self._next_us:
+            return
         if progress(cluster, number) == step:
             strike()
         elif interval_ms < LOOK_INTERVAL_MS_MAX:
-            cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.05 * interval_ms))
+            cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.1 * interval_ms))
 
     def _strike(self, number: int, blow: str, fault: Occurrence) -> None:
         scene, cluster = self._scene, self._scene.cluster
         process = cluster.machines[number].process
         if not scene.running or self._faults.skipping or process is None or not process.alive:
             return
+        self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
         others = [other for other in cluster.present() if other != number]
         step = f"coordinator struck {progress(cluster, number)}"
