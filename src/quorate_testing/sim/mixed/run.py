@@ -59,6 +59,8 @@ class MixedSimulation:
         self.seed, self.options = seed, options
         self._streams = streams = Streams(seed)
         self._features = choose_features(streams.stream("features"), options.features)
+        if options.level == 1:
+            self._features -= {"conversion"}  # Refused at this level.
         if options.regions:
             self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)

@@ -83,6 +83,9 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
             if ("NX" in options and key.type) or ("XX" in options and not key.type):
                 return None
             end = step.now.plus(int(options[1])) if options[:1] == ["PX"] else None
+            if options[:1] == ["KEEPTTL"] and options[-1].startswith("@"):
+                earlier = sorted(lifetimes_in(_context(step, options[-1])[1]), key=lambda one: one[:5])
+                key.lifetime = key.choose.one_of(earlier) if earlier else None
             _put(key, value, own_end=_passed_on(step, key) if "KEEPTTL" in options else end)
             return "OK"
         case ["GETSET", value]:
@@ -282,9 +285,8 @@ def _visible(key: Key) -> frozenset[Fact]:
 
 def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
     """All facts that the read saw, and those of them that had not expired."""
-    found: tuple[frozenset[Fact], frozenset[Fact]]
-    found = next(fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name))
-    return found
+    nothing: tuple[frozenset[Fact], frozenset[Fact]] = frozenset(), frozenset()
+    return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:

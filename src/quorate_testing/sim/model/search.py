@@ -114,14 +114,22 @@ def explain(history: Sequence[Operation]) -> Verdict:
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
-    """An increment replies with the sum that its replicas report, which may include writes that came after it."""
+    """In an always-writable bucket, other writes can come between the two steps of some commands.
+
+    KEEPTTL reads the lifetime, and then writes. An increment writes, and then replies with the sum of its replicas.
+    """
     (name, key, *arguments), *more = operation.commands
     reply = operation.replies[0] if operation.replies else None
-    if more or name not in _SUMS or operation.decided or not isinstance(reply, int | str):
+    has_sum = name in _SUMS and isinstance(reply, int | str)
+    if more or operation.decided or not (has_sum or "KEEPTTL" in arguments):
         return [operation]
     others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
     if all(must_see(one, operation) or must_see(operation, one) for one in others):
         return [operation]
+    if not has_sum:
+        context = f"@{arguments[0]}"
+        read = replace(operation, commands=(("WATCH", key, context),), any_reply=True)
+        return [read, replace(operation, commands=((name, key, *arguments, context),), follows=read)]
     write = replace(operation, any_reply=True)
     member = arguments[:1] if name == "HINCRBY" else arguments[1:]
     return [write, replace(operation, commands=((_SUMS[name], key, *member),), replies=[str(reply)], follows=write)]
