@@ -109,8 +109,11 @@ class Key:
 
     def add(self, type: str, name: str, value: Any, content_type: str = "") -> None:
         step = self._step
+        expired = [fact for fact in self.all if fact not in self.live and fact in step.facts]
         if step.alone:
-            self._remove([fact for fact in self.all if fact not in self.live])
+            self._remove(expired)
+        elif any(map(is_text, expired)) and any(map(is_text, self.live)) and not self.choose.maybe():
+            self._remove(filter(is_text, expired))  # They must not get the lifetime of their live siblings.
         fact = Fact(step.write, self.name, type, name, value, content_type, LONG_AGO if step.alone else step.now)
         step.facts.add(fact)
         self.live = [*self.live, fact]
