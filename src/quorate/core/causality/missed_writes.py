@@ -139,6 +139,9 @@ class FirstEvent:
         for place, change in enumerate(changes):
             cells = cells_of(before.cells, change.name)
             is_new = change.action == ASSIGN and first[place] == ADDED
+            if change.action == RAISE:
+                is_new, known = bool(first[place]), self.built_on.clock
+                cells = tuple([cell for cell in cells if not covers(known, *cell.dot)])
             if is_new and all(begin < (cell.time, cell.actor) < end for cell in cells):
-                outcomes[place] = ADDED
+                outcomes[place] = first[place]
         return tuple(outcomes)
