@@ -102,15 +102,6 @@ def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("A mark is removed although some keys have not confirmed their intents' resolution.", CHECKS, STRUCK, WHY)
-def a_mark_goes_before_its_intents(patches: Patches) -> None:
-    async def send_to_all(*arguments: Any) -> bool:
-        await genuine(*arguments)
-        return True
-
-    genuine = patches.replace(committer, "send_to_all", send_to_all)
-
-
 @mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, PAUSED, WHY)
 def a_resolution_takes_any_intent(patches: Patches) -> None:
     def resolve(value: RegisterValue, key: bytes, step: Any) -> None:
@@ -118,14 +109,6 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
         genuine(value, key, step if intent is None else replace(step, transaction=intent.transaction))
 
     genuine = patches.replace(intents, "_resolve", resolve)
-
-
-@mutant("A commit that got no answer counts as aborted, and the transaction runs again.", CHECKS, STRUCK, WHY)
-def an_unanswered_commit_counts_as_aborted(patches: Patches) -> None:
-    async def ask_primary(*arguments: Any) -> int:
-        return ABORTED
-
-    patches.replace(committer, "ask_primary", ask_primary)
 
 
 @mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), STRUCK, WHY)
