@@ -99,8 +99,8 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
             return old
         case ["APPEND", more]:
             value, content_type = key.string()
-            counted = not all(map(is_text, key.facts()))
-            _put(key, value + more, "" if counted else content_type, _passed_on(step, key))
+            # An edited number is no longer JSON.
+            _put(key, value + more, "" if content_type == "application/json" else content_type, _passed_on(step, key))
             return len(value + more)
         case ["INCRBY", amount]:
             return _increment(key, STRING, "", int(amount))
