@@ -30,7 +30,17 @@ that was there, or None."""
 WITHDRAW: Final = 6
 """Remove `value`, which a client has read in the cell, or in a string if the name is `core.cells.COUNTER`, and has put
 elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is. Answered by
-1 if anything was removed, else 0."""
+1 if anything was removed, else 0. It cannot tell an equal value that was written later, so `REMOVE_SEEN` is used where
+it can be."""
+REMOVE_SEEN: Final = 7
+"""Remove the versions and increments that `value` names (`core.seen`). Otherwise as `WITHDRAW`. This action and the
+following ones need feature level 2."""
+CLAIM_SOURCE: Final = 8
+"""Wait for the turn to move a value out of the key (`node.serving.claims`). `value`: a number that names the move."""
+CLAIM_TARGET: Final = 9
+"""The same, to move a value into the key."""
+RELEASE: Final = 10
+"""End the claim. Answered by 1 if it had lasted, else 0."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -52,7 +62,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
     cell at the same time may both be told that they were."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=WITHDRAW)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=RELEASE)]
     name: CellName
     value: CellValue = None
     conditions: Annotated[int, Meta(ge=0, le=31)] = 0
@@ -82,6 +92,10 @@ def _is_possible(change: Change) -> bool:
     kind, value = change.name[:1], change.value
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
+    if change.action == REMOVE_SEEN:
+        return isinstance(value, bytes)
+    if change.action in (CLAIM_SOURCE, CLAIM_TARGET, RELEASE):
+        return isinstance(value, int)
     if change.action == RAISE:
         return kind == HYPERLOGLOG and isinstance(value, bytes)
     if kind == SORTED_SET:

@@ -18,12 +18,11 @@ from typing import Final
 
 from quorate.core.causality.actor import member_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLEAR, EXCHANGE, REMOVE, WITHDRAW, Change
+from quorate.core.changes import CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.core.store import PutRequest
 
 NEEDS_REPLICA: Final = (
-    "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values; try "
-    "again later"
+    "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values"
 )
 
 
@@ -43,7 +42,7 @@ def is_removal(request: PutRequest) -> bool:
         return True
     if len(changes) == 1 and _sets_expiry(last):
         return True
-    return any(change.action in (REMOVE, WITHDRAW) for change in changes)
+    return any(change.action in (REMOVE, REMOVE_SEEN, WITHDRAW) for change in changes)
 
 
 def _sets_expiry(change: Change) -> bool:

@@ -16,13 +16,17 @@ from quorate.core.causality.actor import epoch_of, member_of
 from quorate.core.changes import (
     ADD,
     ASSIGN,
+    CLAIM_SOURCE,
+    CLAIM_TARGET,
     CLEAR,
     EXCHANGE,
     IF_ABSENT,
     IF_PRESENT,
     IF_UNCHANGED,
     RAISE,
+    RELEASE,
     REMOVE,
+    REMOVE_SEEN,
     WITHDRAW,
     Change,
 )
@@ -47,7 +51,8 @@ from quorate.core.store import (
 FIELD_LENGTH_MAX = 60
 ID_DIGITS = 1_000_000
 _ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
-_ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw"})
+_ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
+_ACTIONS.update({CLAIM_SOURCE: "claim source", CLAIM_TARGET: "claim target", RELEASE: "release"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _UNTOLD = frozenset(
     {

@@ -21,7 +21,19 @@ from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import Generation, claimed, generation_of, has_generations
-from quorate.core.record_types import TOMBSTONE, VALUE, Actor, Cell, Cells, Lifetime, Mark, Record, Sibling, StoredValue
+from quorate.core.record_types import (
+    TOMBSTONE,
+    VALUE,
+    Actor,
+    Cell,
+    Cells,
+    Dot,
+    Lifetime,
+    Mark,
+    Record,
+    Sibling,
+    StoredValue,
+)
 from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, marks_for, without_marked
 
 EXPIRED_KEPT_MS: Final = 600_000
@@ -78,6 +90,9 @@ class CellEvent:
         """False if the event only takes back a write that had to be refused."""
         self.reset_names: set[bytes] = set()
         """Cells that were assigned or removed."""
+        self.seen_marks: list[Mark] = []
+        """Of sums that were removed up to a point."""
+        self.removed_strings: set[Dot] = set()
         self.cleared = False
         """Everything was removed."""
         if not found.lives:
@@ -97,6 +112,10 @@ class CellEvent:
     def begin_generation(self) -> None:
         """The key holds nothing, so what is written next creates it."""
         self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
+
+    def remove_strings(self, dots: list[Dot]) -> None:
+        self.removed_strings.update(dots)
+        self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)
@@ -164,6 +183,8 @@ class CellEvent:
         in_generations = not found.lives or has_names(record.cells) and has_generations(record.cells)  # noqa: RUF021
         siblings = []
         for one in record.siblings:
+            if one.dot in self.removed_strings:
+                continue
             if one.dot in live:
                 siblings.append(self._with_lifetime(one))
             elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
@@ -217,9 +238,9 @@ class CellEvent:
 
     def _marks(self, live: Cells, values: Cells) -> list[Cell]:
         cells = self._record.cells
-        new: list[Mark] = []
+        new = list(self.seen_marks)
         if self.cleared:
-            new = marks_for(cells)
+            new += marks_for(cells)
         else:
             for name in sorted(self.reset_names):
                 new += marks_for(cells_of(cells, name))

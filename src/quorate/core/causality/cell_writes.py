@@ -12,13 +12,16 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.core import cells as read
+from quorate.core import seen
 from quorate.core.causality.cell_events import CellEvent, Rules
 from quorate.core.causality.cells import place_of
+from quorate.core.causality.version_vectors import covers
 from quorate.core.changes import (
     ADD,
     ADDED,
     ASSIGN,
     CHANGED,
+    CLAIM_SOURCE,
     CLEAR,
     EXCHANGE,
     IF_ABSENT,
@@ -28,6 +31,7 @@ from quorate.core.changes import (
     IF_PRESENT,
     RAISE,
     REMOVE,
+    REMOVE_SEEN,
     UNCHANGED,
     WITHDRAW,
     Change,
@@ -37,8 +41,8 @@ from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import holds_values
 from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX
 from quorate.core.numbers import amount_of, number_of, refuse_overflow, text_of, total
-from quorate.core.record_types import Actor, Cell, Cells, CellValue, Record, Sibling, StoredValue, Sum
-from quorate.core.sums import run_of, without_marked
+from quorate.core.record_types import Actor, Cell, Cells, CellValue, Context, Mark, Record, Sibling, StoredValue, Sum
+from quorate.core.sums import marks_for, run_of, without_marked
 
 _name: Final = attrgetter("name")
 _CELL_BYTES: Final = 40
@@ -105,6 +109,8 @@ class CellWrite:
     def apply(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Make these changes, all or none of them. Raises `CallerError`, `WrongType`."""
         event = self.event
+        if changes[0].action >= CLAIM_SOURCE:
+            return [1]  # It has only waited for earlier writes.
         if changes[0].action != CLEAR:
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared)
@@ -198,6 +204,9 @@ class CellWrite:
             if cells:
                 self._reset(name, [])
             return int(bool(cells))
+        if action == REMOVE_SEEN:
+            assert isinstance(change.value, bytes)
+            return self._remove_seen(name, cells, seen.decode(change.value))
         if action == WITHDRAW:
             return self._withdraw(name, cells, change.value)
         added = not cells or action != ASSIGN
@@ -206,7 +215,8 @@ class CellWrite:
             return self._add(name, cells, change.value)
         if action == RAISE:
             return self._raise(name, cells, change.value)
-        assert action == ASSIGN
+        if action != ASSIGN:
+            raise CallerError("a claim must be the only change of its request")
         self._reset(name, [self.event.cell(name, change.value)])
         if not cells:
             return ADDED
@@ -342,6 +352,45 @@ class CellWrite:
             assert isinstance(change.value, bytes)
             self._write_string(change.value)
         return strings[-1].value if strings else None
+
+    def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
+        event, clock = self.event, context.clock
+        strings = [one.dot for one in self._siblings if covers(clock, *one.dot)] if name == read.COUNTER else []
+        gone = [cell for cell in cells if covers(clock, *cell.dot)]
+        kept = [cell for cell in cells if not covers(clock, *cell.dot)]
+        marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
+        if not strings and not gone and not marks:
+            return 0
+        if not event.merges and (gone or marks):
+            raise CallerError("the bucket or the feature level has changed since the key was read")
+        event.seen_marks += marks
+        for mark in marks:
+            run = (name, mark.actor, mark.run)
+            if run not in event.marks or event.marks[run].counter < mark.counter:
+                event.marks[run] = mark
+        event.remove_strings(strings)
+        self._siblings = [one for one in self._siblings if one.dot not in strings]
+        self._written[name] = kept if self._counted(kept) else []
+        self._shown = None
+        self.changed = True
+        if name == read.COUNTER and not self._siblings and not read.has_names(self._now()):
+            self._clear()
+        return 1
+
+    def _marks_of_continued(self, name: bytes, cells: list[Cell], context: Context) -> list[Mark]:
+        """Marks for the runs among `cells` that have grown since they were read."""
+        runs = [run_of(cell) for cell in cells if read.amount_in(cell.value) is not None]
+        marks = []
+        for mark in context.marks:
+            run = (name, mark.actor, mark.run)
+            earlier = self.event.marks.get(run)
+            if run not in runs or (earlier is not None and earlier.counter >= mark.counter):
+                continue
+            amount = mark.amount
+            if earlier is not None and name != read.COUNTER:  # The reader of a collection got only the rest.
+                amount = amount_of(total([amount, earlier.amount]))
+            marks.append(Mark(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
+        return marks
 
     def _withdraw(self, name: bytes, cells: list[Cell], value: CellValue) -> int:
         if name == read.COUNTER:

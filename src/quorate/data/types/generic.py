@@ -6,17 +6,18 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from quorate.core.cells import COUNTER, EXPIRY, TYPE_NAMES, assigned_again
-from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, WITHDRAW, Change
+from quorate.core.cells import EXPIRY, LIST, TYPE_NAMES, assigned_again
+from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, Change
 from quorate.core.errors import CallerError
-from quorate.core.record import VALUE, Context
+from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.core.store import GetResult, PutRequest
+from quorate.data import moves
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, NEVER, string_put
-from quorate.data.session import Failed, Session, size_of
+from quorate.data.session import Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_across
-from quorate.data.types import strings
+from quorate.data.types import lists, strings
 
 
 async def type_of(session: Session, key: Key) -> str:
@@ -63,7 +64,7 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
     """False: the target exists, and must not be overwritten."""
     if not overwrite:
         require_no_conflicts(session.store, [target])
-    return await atomically_across(session, [source, target], lambda inside: _rename(inside, source, target, overwrite))
+    return await moves.run(session, source, target, lambda inside: _rename(inside, source, target, overwrite))
 
 
 async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
@@ -73,16 +74,30 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -
         raise CallerError("no such key")
     if source == target:
         return overwrite
-    request = replace(_copied(session, source, found, target), condition=ALWAYS if overwrite else IF_ABSENT)
+    first, *others = _each_sibling(session, found, target)
+    request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
         return False
-    session.progress = "the value was copied, but the old key may still exist; repeat the command"
-    try:
-        await session.put(PutRequest(*source, changes=DELETE if session.workspace else _withdrawn(found)))
-    except Failed as error:
-        if error.failure.kind != "wrong type":  # Otherwise, another client has replaced the source.
-            raise
+    session.progress = "some siblings were copied, and the old key still has all"
+    for other in others:
+        await session.put(_copied(session, source, other, target, EMPTY_CONTEXT))
+    if session.workspace:
+        await session.put(PutRequest(*source, changes=DELETE))
+    else:
+        await moves.remove(session, source, found)
     return True
+
+
+def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
+    """`found` as values that one put each can write, the oldest first."""
+    if len(found.siblings) < 2:
+        return [found]
+    if session.workspace or session.store.bucket_properties(target[0]).conflicts != "siblings":
+        raise CallerError(
+            f"the key has {len(found.siblings)} siblings, which can move only to a conflicts=siblings bucket, and not "
+            "in a transaction; read them with KV.GET, and write one value first"
+        )
+    return [replace(found, siblings=[one]) for one in found.siblings]
 
 
 def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
@@ -97,6 +112,8 @@ def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: 
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"
         return string_put(target, string.value, string.content_type, expiry_ms, session.now_ms(), seen)
+    if found.collection.cells[0].name[:1] == LIST:
+        lists.require_order(session, [target])
     changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.cells)]
     if seen is None:
         changes.insert(0, Change(CLEAR, changes[0].name))
@@ -109,10 +126,3 @@ def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bo
     """True for a string that was put without a lifetime, in the form of feature level 1, into a bucket without one."""
     is_plain = bool(found.siblings) and found.siblings[-1].kind == VALUE
     return is_plain and not session.store.bucket_properties(key[0]).ttl
-
-
-def _withdrawn(found: GetResult) -> tuple[Change, ...]:
-    """Removes what was read, and nothing that was added since."""
-    if found.collection is None:
-        return (Change(WITHDRAW, COUNTER, found.siblings[-1].value),)
-    return tuple([Change(WITHDRAW, name, value) for name, value in assigned_again(found.collection.cells)])

@@ -131,7 +131,7 @@ async def move(session: Session, source: Key, target: Key, from_left: bool, to_l
         await _write(session, source, _removed([cell]))
         return _element(cell)
 
-    _require_lists(session, [source, target])
+    require_order(session, [source, target])
     if session.workspace is None and source != target and not session.spans([source, target]):
         return await _move_in_steps(session, source, target, from_left, to_left)
     return await atomically(session, [source, target], push_and_remove)
@@ -157,12 +157,12 @@ async def _move_in_steps(session: Session, source: Key, target: Key, from_left: 
     return popped[0]
 
 
-def _require_lists(session: Session, keys: Sequence[Key]) -> None:
+def require_order(session: Session, keys: Sequence[Key]) -> None:
     require_no_conflicts(session.store, keys, "lists need", "their elements need one order on all nodes")
 
 
 async def _read(session: Session, key: Key) -> Cells:
-    _require_lists(session, [key])
+    require_order(session, [key])
     return await cells.read(session, key, LIST)
 
 

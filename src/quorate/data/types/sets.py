@@ -9,9 +9,10 @@ from quorate.core.cells import SET, cells_of, values
 from quorate.core.changes import ADDED
 from quorate.core.limits import CELLS_MAX
 from quorate.core.record_types import Cells
+from quorate.data import moves
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically_across, atomically_if_possible
+from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells, pops
 
 Members = dict[bytes, None]
@@ -45,7 +46,7 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Returns whether the source had the member."""
     cells.check_cell_name(len(member))
-    return await atomically_across(session, [source, target], lambda inside: _move(inside, source, target, member))
+    return await moves.run(session, source, target, lambda inside: _move(inside, source, target, member))
 
 
 async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
@@ -58,8 +59,10 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
         await cells.read_before_write(session, target, SET)  # A target of another type is still an error.
         return present
     await add(session, target, [member])
-    session.progress = "the member was added, but may still be in the old set; repeat the command"
-    await remove(session, source, [member])
+    if session.workspace:
+        await remove(session, source, [member])
+    else:
+        await moves.remove(session, source, cells_of(found, SET + member))
     return True
 
 

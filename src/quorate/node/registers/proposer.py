@@ -163,7 +163,7 @@ class RegisterOperation:
         self._bucket = bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         if not (bucket.serialised and placement.coordinates):
-            self._fail("unavailable", "the key has moved to other nodes; repeat the request")
+            self._fail("unavailable", "the key has moved to other nodes")
             return
         self._sides = placement.sides or (placement.homes,)
         others = placement.other_homes

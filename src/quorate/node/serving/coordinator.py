@@ -34,6 +34,7 @@ from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeats
 from quorate.node.serving.cell_operation import CellOperation
+from quorate.node.serving.claims import Claims, is_claim, may_wait
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
@@ -51,7 +52,7 @@ from quorate.node.view import BucketView, ClusterView, Placement
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
 JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"
-WITH_CONFLICTS: Final = "the bucket has just become always writable; repeat the request"
+WITH_CONFLICTS: Final = "the bucket has just become always writable"
 LEFT: Final = "this node has left the cluster, and no replica can be reached from it; ask another node"
 
 
@@ -148,6 +149,7 @@ class Coordinator:
         self.deliveries = Deliveries(ports.number)
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
+        self.claims = Claims(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """For checks: called with the arguments of `begin_second_round`."""
 
@@ -257,6 +259,8 @@ class Coordinator:
         if request.changes:
             size_bytes = sum([len(change.value) for change in request.changes if isinstance(change.value, bytes)])
         timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes)
+        if request.changes and not remaining_ms and may_wait(request):
+            reply = self.claims.asking_again(request, timeout_ms, reply)
         partition, placement = self.place(bucket, request.bucket, request.key)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (
@@ -264,16 +268,23 @@ class Coordinator:
         )
         in_turn = bool(request.changes) or bucket.serialised
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
-            elsewhere = self.peers.in_order(placement.replicas)[:1] != [self.ports.number] and not (
-                request.changes == DELETE
-                and placement.coordinates
-                and not bucket.serialised
-                and self._holds_no_cells(partition, request)
-            )
+            elsewhere = self._is_for_another(request, bucket, placement, partition)
         if placement.coordinates and not self.fence.reason and not elsewhere:
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
+
+    def _is_for_another(self, request: PutRequest, bucket: BucketView, placement: Placement, partition: int) -> bool:
+        """True if another replica puts the writes of this key in order."""
+        own = self.ports.number
+        if is_claim(request):
+            return next((one for one in placement.replicas if one == own or self.peers.usable(one)), 0) != own
+        return self.peers.in_order(placement.replicas)[:1] != [own] and not (
+            request.changes == DELETE
+            and placement.coordinates
+            and not bucket.serialised
+            and self._holds_no_cells(partition, request)
+        )
 
     def _holds_no_cells(self, partition: int, request: PutRequest) -> bool:
         try:
@@ -355,6 +366,8 @@ class Coordinator:
         caught_up: bool = False,
     ) -> None:
         key = storage_key(partition, request.bucket, request.key)
+        if request.changes and self.claims.intercepts(key, request, w, timeout_ms, reply):
+            return
         witnesses = None
         if request.delete or request.changes or request.ttl_ms > 0 or request.expiry_ms:
             witnesses = self.witnesses(request, bucket, placement, key, w)

@@ -22,6 +22,7 @@ import msgspec
 from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.serving.claims import is_claim
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ class ForwardOperation:
         if isinstance(request, GetRequest):
             candidates = coordinator.peers.nearest_first(placement.others, coordinator.peers.requests.next_turn())
         else:
-            candidates = coordinator.peers.in_order(placement.others)
+            candidates = list(placement.others) if is_claim(request) else coordinator.peers.in_order(placement.others)
             if coordinator.view.bucket(request.bucket).every_region:
                 waited_for = placement.keepers
         self.candidates = [member for member in candidates if coordinator.peers.usable(member)]

@@ -1,0 +1,98 @@
+"""Moves a value, or a part of one, between two keys.
+
+In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes from the
+source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
+both keys (`node.serving.claims`) prevent the duplicate while the cluster is healthy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.core import seen
+from quorate.core.cells import COUNTER, assigned_again
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.core.record_types import Cells
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Operation, Session
+from quorate.data.transactions.runner import atomically_across
+
+T = TypeVar("T")
+
+_NO_TURN: Final = "the coordinator of a key did not answer, and nothing was moved"
+_RACED: Final = Failure("unknown", "another client may have taken the same value")
+
+
+async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
+    """Run `body`, which writes the target and then calls `remove`."""
+    if session.workspace or source == target or session.spans([source, target]) or not _is_level_2(session):
+        return await atomically_across(session, [source, target], body)
+    token = int(session.database.random() * 2**53)
+    asked: list[Key] = []
+    try:
+        for key in sorted([source, target]):  # One order for all moves, so that no two wait for each other.
+            asked.append(key)
+            answer = await _ask(session, key, Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token))
+            if isinstance(answer, Failure):
+                raise Failed(
+                    replace(answer, kind="unavailable", message=_NO_TURN) if answer.kind == "unknown" else answer
+                )
+        result = await body(session)
+    except Exception:
+        await _release(session, asked, token)
+        raise
+    if source not in await _release(session, asked, token) and session.has_written:
+        session.progress = "the value was moved"
+        raise Failed(_RACED)
+    return result
+
+
+async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:
+    """A claim stores nothing, so it does not count as a write of the command."""
+    apart = session.fork()
+    return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
+
+
+async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
+    """Returns the keys whose claims had lasted."""
+    answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
+    return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
+
+
+def _is_level_2(session: Session) -> bool:
+    return session.database.store.transactions() is not None
+
+
+async def remove(session: Session, source: Key, read: GetResult | Cells) -> None:
+    """Remove a whole value or some cells, as they were `read`. What was written or added since then stays."""
+    session.progress = "the value was copied, but may still be in the old key; read both keys"
+    if isinstance(read, GetResult) and read.collection is not None:
+        read = read.collection.cells
+    by_version = _is_level_2(session) and not session.is_register(source)
+    try:
+        result = await session.put(PutRequest(*source, changes=_by_version(read) if by_version else _by_value(read)))
+    except Failed as error:
+        if error.failure.kind != "wrong type":  # Otherwise, another client has replaced the source.
+            raise
+        return
+    if session.is_register(source) and not all(result.outcomes):
+        raise Failed(_RACED)  # The new value may have been computed from the one that was copied.
+
+
+def _by_version(read: GetResult | Cells) -> tuple[Change, ...]:
+    if isinstance(read, GetResult):
+        return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context)),)
+    return tuple([Change(REMOVE_SEEN, name, seen.of_cells(cells)) for name, cells in groupby(read, attrgetter("name"))])
+
+
+def _by_value(read: GetResult | Cells) -> tuple[Change, ...]:
+    """Marks cannot be stored at feature level 1, or in a register."""
+    if isinstance(read, GetResult):
+        return (Change(WITHDRAW, COUNTER, read.siblings[-1].value),)
+    return tuple([Change(WITHDRAW, name, value) for name, value in assigned_again(read)])

@@ -1,0 +1,129 @@
+"""Lets moves (RENAME, SMOVE) take turns at the coordinator of a key, where no transaction can do that.
+
+A move claims both its keys, copies the value, removes what it has read, and releases them. Other claims wait meanwhile.
+At the source, so do writes that hand a value to their client, such as GETSET and SPOP. All other writes go on.
+
+Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
+
+A request that has to wait is sent again by the node that it came from. If the coordinator held it, it would seem slow,
+and other nodes would choose another one.
+
+Rejected: undoing the copy of a move that finds its source gone. Two moves can each undo the other's last copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, RELEASE, REMOVE
+from quorate.core.record import EMPTY_CONTEXT
+from quorate.core.store import Failure, PutRequest, PutResult
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+HOLD_MS: Final = 1_000
+"""How long a claim makes others wait. Its node may have died."""
+KEPT_MS: Final = 60_000
+"""How long a claim lasts if no request waits for it."""
+CLAIMS_MAX: Final = 10_000
+ASK_AGAIN_MS: Final = 5
+
+_BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
+_WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
+_YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
+_NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
+
+_Reply = Callable[[PutResult | Failure], None]
+
+
+def is_claim(request: object) -> bool:
+    """True for a claim or a release. All nodes send these to the first usable replica, even if it is slow."""
+    return isinstance(request, PutRequest) and bool(request.changes) and request.changes[0].action >= CLAIM_SOURCE
+
+
+def may_wait(request: PutRequest) -> bool:
+    """True if a claim can make `request`, which has changes, wait."""
+    return request.changes[0].action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE) and request.step is None
+
+
+class _Claim(NamedTuple):
+    token: object
+    is_source: bool
+    since_ms: float
+
+
+class Claims:
+    """The claims of the keys that this node coordinates."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._claims: dict[bytes, _Claim] = {}
+        """The oldest first."""
+
+    def asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
+        """A `reply` that repeats the request while it has to wait."""
+        ports = self._coordinator.ports
+        ends_ms = ports.clock.monotonic_ms() + timeout_ms
+
+        def again() -> None:
+            left_ms = int(ends_ms - ports.clock.monotonic_ms())
+            if left_ms > ASK_AGAIN_MS:
+                self._coordinator.put(replace(request, timeout_ms=left_ms), reply)
+            else:
+                reply(_BUSY)
+
+        def on_result(result: PutResult | Failure) -> None:
+            if result == _WAIT:
+                ports.scheduler.call_later(ASK_AGAIN_MS, again)
+            else:
+                reply(result)
+
+        return on_result
+
+    def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> bool:
+        """True if `request`, which has changes, is answered here."""
+        change, claim = request.changes[0], self._claims.get(key)
+        is_held = claim is not None and is_claim(request) and claim.token == change.value
+        if change.action == RELEASE:
+            if is_held:
+                del self._claims[key]
+            reply(_YES if is_held else _NO)
+            return True
+        if claim is not None and not is_held and _conflicts(request, claim):
+            if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + HOLD_MS:
+                reply(_WAIT)
+                return True
+            del self._claims[key]
+        if not is_claim(request):
+            return False
+        self._grant(key, request, w, timeout_ms, reply)
+        return True
+
+    def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> None:
+        coordinator, change = self._coordinator, request.changes[0]
+        now_ms = coordinator.ports.clock.monotonic_ms()
+        oldest = next(iter(self._claims), None)
+        if oldest is not None and oldest != key and self._claims[oldest].since_ms + KEPT_MS < now_ms:
+            del self._claims[oldest]
+        if len(self._claims) >= CLAIMS_MAX:
+            reply(_BUSY)
+            return
+        self._claims.setdefault(key, _Claim(change.value, change.action == CLAIM_SOURCE, now_ms))
+        if change.action == CLAIM_SOURCE and key in coordinator.queues.waiting:
+            # A write that came earlier may take the value, so the move must read after it.
+            behind = PutRequest(request.bucket, request.key, changes=(change,))
+            coordinator.queues.do(key, behind, w, timeout_ms, reply)
+        else:
+            reply(_YES)
+
+
+def _conflicts(request: PutRequest, claim: _Claim) -> bool:
+    if is_claim(request):
+        return True
+    # An earlier attempt may have been applied, and asking again would make it a new write.
+    is_repeat = request.repeated or (request.delivery is not None and request.delivery.attempt > 0)
+    return claim.is_source and may_wait(request) and not is_repeat

@@ -1,0 +1,121 @@
+"""RENAME and SMOVE in always-writable buckets, while other clients use the same keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.core.changes import RELEASE, REMOVE_SEEN
+from quorate.core.store import PutRequest
+from quorate.node.serving import claims
+from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
+from tests.unit.resp_session import Session, command
+
+
+@pytest.fixture(params=["siblings", "lww"])
+def cluster(request: pytest.FixtureRequest) -> Cluster:
+    return Cluster(f"conflicts={request.param}")
+
+
+def race(cluster: Cluster, *lines: str, gap_ms: int = 0) -> list[Any]:
+    """Send each command to another node."""
+    sessions = []
+    for node, line in enumerate(lines, 1):
+        sessions.append(Session(server=RespServer(cluster.nodes[node], cluster.ports[node], cluster.ports[node])))
+        sessions[-1].connection.data_received(command(*line.split()))
+        cluster.world.run(gap_ms)
+    cluster.world.run(claims.HOLD_MS // 2)
+    return [session.replies()[0] for session in sessions]
+
+
+def interrupted(cluster: Cluster, move: str, before: int, meanwhile: str) -> Any:
+    """The reply to `move`, whose requests with the action `before` wait until the commands `meanwhile` are done."""
+    node, held = cluster.nodes[1], []
+
+    def put(request: PutRequest, reply: Any) -> None:
+        if request.changes and request.changes[0].action == before:
+            held.append((request, reply))
+        else:
+            node.put(request, reply)
+
+    store = type("Slow", (), {"__getattr__": lambda _, name: getattr(node, name)})()
+    store.put = put
+    session = Session(server=RespServer(store, cluster.ports[1], cluster.ports[1]))
+    session.connection.data_received(command(*move.split()))
+    cluster.world.run(100)
+    assert held
+    cluster.call(2, meanwhile)
+    while held:
+        node.put(*held.pop())
+        cluster.world.run(100)
+    return session.replies()[0]
+
+
+@pytest.mark.parametrize(("write", "move"), [("SET {} v", "RENAME {} {}"), ("SADD {} m", "SMOVE {} {} m")])
+def test_racing_moves_leave_the_value_in_exactly_one_key(cluster: Cluster, write: str, move: str) -> None:
+    for gap_ms in range(8):
+        a, b, c = [f"b:{name}{gap_ms}" for name in "abc"]
+        cluster.call(1, write.format(a))
+        race(cluster, move.format(a, b), move.format(b, a), move.format(a, c), move.format(a, b), gap_ms=gap_ms)
+        assert cluster.call(1, f"EXISTS {a} {b} {c}") == 1
+
+
+def test_racing_drains_count_each_increment_once(cluster: Cluster) -> None:
+    for gap_ms in range(8):
+        cluster.call(1, "DEL b:k b:x b:y; INCRBY b:k 5")
+        replies = race(cluster, "RENAME b:k b:x", "INCR b:k", "GETSET b:k 0", "RENAME b:k b:y", gap_ms=gap_ms)
+        counts = [int(value or 0) for value in [replies[2], *cluster.call(1, "MGET b:k b:x b:y")]]
+        assert sum(counts) == 6 and min(counts) == 0
+
+
+@pytest.mark.parametrize(
+    ("write", "meanwhile", "read", "left"),
+    [
+        ("SET b:k v", "SET b:k v", "GET b:k", b"v"),
+        ("SET b:k 5", "INCR b:k", "GET b:k", b"1"),
+        ("INCRBY b:k 5", "INCR b:k; DECR b:k; INCR b:k", "GET b:k", b"1"),
+        ("INCRBY b:k 5", "DEL b:k; INCR b:k", "GET b:k", b"1"),
+        ("INCRBY b:k 5", "SET b:k 5", "GET b:k", b"5"),
+        ("HINCRBY b:k f 5", "HINCRBY b:k f 2", "HGET b:k f", b"2"),
+        ("HINCRBY b:k f 5", "DEL b:k; HINCRBY b:k f 2", "HGET b:k f", b"2"),
+        ("SADD b:k m n", "SADD b:k m", "SMEMBERS b:k", [b"m"]),
+    ],
+)
+def test_a_rename_removes_only_what_it_has_read(
+    cluster: Cluster, write: str, meanwhile: str, read: str, left: Any
+) -> None:
+    cluster.call(1, write)
+    assert interrupted(cluster, "RENAME b:k b:new", REMOVE_SEEN, meanwhile) == b"OK"
+    assert cluster.call(3, read) == left
+
+
+@pytest.mark.parametrize("before", [REMOVE_SEEN, RELEASE])
+def test_a_move_that_stalls_loses_its_turn_and_nothing_else(cluster: Cluster, before: int) -> None:
+    cluster.call(1, "SADD b:k m")
+    meanwhile = f"wait {claims.HOLD_MS}; SMOVE b:new b:k m"
+    assert str(interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")
+    assert cluster.call(3, "SMEMBERS b:k") == [b"m"]
+
+
+def test_siblings_move_together_or_not_at_all() -> None:
+    cluster = Cluster()
+    cluster.on_both_sides("SET b:k one", "SET b:k two")
+    cluster.call(1, "KV.BUCKET last conflicts=lww; wait 1000; PING")
+    assert str(cluster.call(1, "RENAME b:k last:k")).startswith("ERR")
+    assert cluster.call(1, "SET b:new old; RENAME b:k b:new; EXISTS b:k last:k") == 0
+    assert [row[0] for row in cluster.call(2, "KV.GET b:new")[1]] == [b"one", b"two"]
+
+
+@pytest.mark.parametrize("name", ["RENAME", "COPY"])
+def test_a_list_cannot_enter_an_always_writable_bucket(name: str) -> None:
+    cluster = Cluster("conflicts=none")
+    assert str(cluster.call(1, f"RPUSH b:k e; {name} b:k other:k")).startswith("ERR")
+    assert [cluster.call(1, "LLEN b:k"), cluster.call(1, "EXISTS other:k")] == [1, 0]
+
+
+def test_a_value_moves_between_kinds_of_buckets() -> None:
+    cluster = Cluster("conflicts=none")
+    assert cluster.call(1, "SADD b:k m; SMOVE b:k other:k m; RENAME other:k b:new") == b"OK"
+    assert [cluster.call(1, "EXISTS b:k other:k"), cluster.call(1, "SMEMBERS b:new")] == [0, [b"m"]]
