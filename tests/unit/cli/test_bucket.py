@@ -25,8 +25,13 @@ class Buckets(Cluster):
     def __init__(self) -> None:
         super().__init__()
         self.told: list[dict[str, Any] | str] = [THREE.becoming(THREE)]
+        self.reports: list[dict[str, int]] = []
+        """Of the one member in KV.STATUS, in the same way."""
 
     def answer(self, index: int, command: list[bytes]) -> bytes:
+        if command[0] == b"KV.STATUS":
+            report = self.reports.pop(0) if len(self.reports) > 1 else self.reports[0]
+            return bulk({"ring_version": 4, "members": [{"name": "n3", "report": report}]})
         if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
             found = self.told.pop(0) if len(self.told) > 1 else self.told[0]
             return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else bulk(found)
@@ -92,6 +97,19 @@ def test_the_end_of_a_change_that_moves_data_is_waited_for(cluster: Buckets, cap
     assert call(cluster, "set", "carts", "n=3") == 0
     assert capfd.readouterr().out.startswith("n=3\n")
     assert len(cluster.sent(b"KV.BUCKET")) == 2
+
+
+@pytest.mark.parametrize(("last", "patience_s", "code"), [({"ring_version": 4}, 60.0, 0), ({}, 0.0, 6)])
+def test_conflicts_none_is_a_success_only_when_every_member_uses_it(
+    last: dict[str, int], patience_s: float, code: int, cluster: Buckets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
+    none = BucketProperties(conflicts="none", strict=True)
+    cluster.told = [THREE.becoming(none), none.becoming(none)]
+    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(4)]
+    cluster.reports = [{"ring_version": 2}, {}, last]
+    assert call(cluster, "set", "carts", "conflicts=none") == code
+    assert code or len(cluster.sent(b"KV.STATUS")) == 3
 
 
 def test_without_waiting_it_says_what_the_bucket_becomes(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:

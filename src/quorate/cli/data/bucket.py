@@ -7,6 +7,7 @@ A new n, r or w takes effect after the nodes have moved the data. The command on
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -21,11 +22,13 @@ from quorate.cli.membership.descriptions import plan_text, quorum_text
 from quorate.cli.membership.transfers import watch_plan
 from quorate.cli.output.tables import show_document
 from quorate.core.buckets import ALL_REGIONS, EACH, FOLLOW
-from quorate.core.errors import CallerError, Unavailable
+from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.core.ring.succession import UNDER_WAY
 
 PLANS_MAX = 20
 """How many changes by others a command waits for."""
+CONFIRMATION_S = 10.0
+"""How long members have to confirm `conflicts=none` after the end of its plan."""
 STAGED = ("n", "r", "w", "regions", "conflicts")
 NOTES = {
     "lww": "Of keys that hold several siblings, only the one written last is kept.",
@@ -111,8 +114,10 @@ def set_command(
         document = changed(link, [*asked, *properties], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
-            watch_plan(link, link.question("KV.TRANSFERS"))
-            document = link.question(*asked)
+            ended = watch_plan(link, link.question("KV.TRANSFERS"))
+            before, document = document, link.question(*asked)
+            if before["conflicts"] != "none" and document["conflicts"] == "none":
+                _wait_for_every_member(link, ended["ring_version"])
     show_document(document, as_json, _print)
     if (
         wanted is not None
@@ -126,6 +131,19 @@ def set_command(
     for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
         click.echo(note, err=True)
     return OK
+
+
+def _wait_for_every_member(link: ClusterLink, version: int) -> None:
+    """A plan can end before a member has heard of it, and that member would run a MULTI without isolation."""
+    ends_at = time.monotonic() + CONFIRMATION_S
+
+    def lagging(status: dict[str, Any]) -> list[str]:
+        return [member["name"] for member in status["members"] if member["report"].get("ring_version", 0) < version]
+
+    names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, "KV.STATUS", version))
+    if names:
+        text = f"the change is decided, but {', '.join(names)} has not confirmed it"
+        raise OutcomeUnknown(f"{text}. Run no MULTI there until `quorate status` shows no problem")
 
 
 def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:

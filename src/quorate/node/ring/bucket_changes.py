@@ -6,7 +6,8 @@ there is. So the reply comes when the change is in force everywhere in reach; or
 properties are to become.
 
 A change of `conflicts` needs every member, and takes a plan (`core.conversion`). Where no plan can begin, at feature
-level 1 or beside another plan, an empty bucket changes with the next version.
+level 1 or beside another plan, an empty bucket changes with the next version. A change to `conflicts=none` is reported
+as done only when every member has confirmed it.
 
 Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
 refused by the name of that plan.
@@ -18,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.core.buckets import DEFAULTS, BucketTable
+from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.messages import StandingAsk
@@ -50,6 +51,8 @@ ROUND_TRIPS: Final = 8
 """… and so many times the way to the farthest member and back, which its stages and their votes take."""
 CONVERSION_PATIENCE_MS: Final = 2_500.0
 """Added for a change of `conflicts`, which programs use immediately. Clients wait 5 s for the reply."""
+CONFIRMATION_MS_MIN: Final = 500.0
+"""How long members have to confirm `conflicts=none`, even if the plan has taken all of that time."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
@@ -116,11 +119,35 @@ class BucketChanges:
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
-        await known_everywhere(self._ports, self._view, self._peers, self._view.version)
+        return await self._result(bucket, changes, wanted, found is not None, ends_ms)
+
+    async def _result(
+        self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
+    ) -> Admin | Failure:
+        """The reply for a change that is decided, once the other members know it."""
+        if not converts or not self._view.bucket(bucket).serialised:
+            await known_everywhere(self._ports, self._view, self._peers, self._view.version)
+        elif lagging := await self._lagging(ends_ms):
+            text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
+            return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
         decided = self._view.metadata.buckets.properties(bucket)
         if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
             return Failure("unknown", "the change was decided, and has been taken back or changed again since")
         return Admin(self.document(bucket))
+
+    async def _lagging(self, ends_ms: float) -> list[str]:
+        """Wait until every member uses this node's ring, and name those that do not in time.
+
+        A member that has not heard of `conflicts=none` would run a MULTI without isolation.
+        """
+        version, clock, members = self._view.version, self._ports.clock, list(self._view.other_numbers)
+        ends_ms = max(ends_ms, clock.monotonic_ms() + CONFIRMATION_MS_MIN)
+        while True:
+            found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
+            members = [member for member in members if member not in found or found[member].confirmed[1] < version]
+            if not members or clock.monotonic_ms() >= ends_ms:
+                return self._peers.names(members)
+            await pause(self._ports, ASK_INTERVAL_MS)
 
     def _converting_to(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable | None:
         """The table after `changes`, if they are valid and change `conflicts`."""

@@ -486,3 +486,21 @@ def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expire
         cluster.nodes[number].coordinator.filling.held_back.clear()
     cluster.until_steady()
     assert (cluster.mode(1), cluster.values(1, b"k")) == ("lww", [b"later"])
+
+
+@pytest.mark.parametrize("away_ms", [1_000, 10_000])
+def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int) -> None:
+    cluster = started(5)
+    cluster.put(1, b"k", b"v")
+    replies = cluster.begin_change(1, "none")
+    cluster.run_until(lambda: cluster.mode(1) == "none", "the mode switches", step_ms=0.05)
+    cluster.isolate(5)
+    cluster.world.run(away_ms)
+    assert cluster.mode(5) == "siblings"
+    if away_ms > 5_000:
+        assert (replies[0].kind, replies[0].missing) == ("unknown", ["n5"])
+        return
+    assert not replies
+    cluster.heal()
+    cluster.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
+    assert isinstance(replies[0], Admin) and cluster.mode(5) == "none"
