@@ -327,6 +327,11 @@ class KeyStore(Protocol):
         plan under way has ended."""
         ...
 
+    @property
+    def serves(self) -> bool:
+        """False until this node has the cluster's ring. Its buckets' properties may be wrong until then."""
+        ...
+
     def count(self, event: str) -> None:
         """Count an event of an interface (a metric), such as a conflict that GET resolved by itself."""
         ...
@@ -461,11 +466,6 @@ class ClusterAdmin(Protocol):
 
     def reachable(self, member: int) -> bool:
         """Does this node believe that `member` answers? Always true of itself unless it is fenced."""
-        ...
-
-    @property
-    def serves(self) -> bool:
-        """False until this node has the cluster's ring. Its buckets' properties may be wrong until then."""
         ...
 
     def lacking(self) -> str:

@@ -9,19 +9,20 @@ from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import KeyStore
+from quorate.data.failures import NOT_SERVING, Failed
 
 Key = tuple[bytes, bytes]
 """(bucket, key), as `core.keyspace.split_name` gives them."""
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
-    """Raise `CallerError` unless all keys are in `conflicts=none` buckets.
+    """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node cannot tell.
 
     `why`: what needs such a bucket ("lists need") and the reason. Without them, the error is about a condition.
     """
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if not store.bucket_properties(bucket).serialised:
-            raise CallerError(needs_serialised(bucket, *why))
+            raise CallerError(needs_serialised(bucket, *why)) if store.serves else Failed(NOT_SERVING)
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

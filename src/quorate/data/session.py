@@ -35,6 +35,7 @@ from quorate.core.store import (
 )
 from quorate.core.users import EVERYTHING, Account
 from quorate.data.database import Database
+from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
@@ -45,14 +46,6 @@ Operation = Coroutine[Any, Any, T]
 
 _CELL_BYTES: Final = 100
 """The memory of a cell, without its name and value."""
-
-
-class Failed(Exception):
-    """The store has failed a request."""
-
-    def __init__(self, failure: Failure) -> None:
-        super().__init__(failure.message)
-        self.failure = failure
 
 
 class Options(NamedTuple):

@@ -40,7 +40,7 @@ def condition_of(call: Call) -> tuple[int, Context | None]:
         return condition_of_context(call.store, call.path["bucket"], seen), seen
     if len(given) > 1 or "Quorate-Context" in options:
         _refuse("If-Match, If-None-Match and Quorate-Context exclude each other on a write; send one of them")
-    if not call.has_conditions:
+    if not call.has_conditions and call.store.serves:  # Else the store refuses the write as unavailable.
         _refuse(needs_serialised(call.path["bucket"]))
     condition, context = given[0]
     return condition, context

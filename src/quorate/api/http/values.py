@@ -39,7 +39,7 @@ async def put_value(call: Call) -> web.StreamResponse:
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
     request = PutRequest(*call.key, value, kind, context, ttl_ms=ttl_ms, operation=operation, condition=condition)
     if is_typed(kind):
-        request = typed_put(request, call.server.clock.wall_ms(), call.has_conditions)
+        request = typed_put(request, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
     return await _put(call, request)
 
 

@@ -2,7 +2,8 @@
 
 Some commands cannot take part: those that name a key of an always-writable bucket, KV commands, and commands on all
 keys. They run afterwards, as `commands.transactions` describes. Those that a command of the transaction depends on run
-first instead. If a command would have to run in the middle, the batch is refused.
+first instead. If a command would have to run in the middle, the batch is refused. But a batch that names no key of a
+`conflicts=none` bucket is never refused: its scripts then run in order, each as a transaction of its own.
 
 At feature level 1, keys cannot change together. So commands that have no key in common, directly or through others,
 form separate transactions there, unless the client watches keys.
@@ -26,6 +27,7 @@ from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import Failure
+from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically
@@ -39,7 +41,6 @@ _IN_THE_MIDDLE: Final = (
     "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
     "Send it before MULTI or after EXEC"
 )
-_NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node has not reached the cluster; ask another")
 _TOO_MANY_REPLIES: Final = (
     f"nothing was done: the replies of a transaction have at most {limits.TRANSACTION_REPLIES_BYTES_MAX} bytes"
 )
@@ -88,11 +89,16 @@ class _Part:
 def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> None:
     """Run this batch and reply. Raises `CallerError` if nothing was done."""
     if not connection.store.serves:
-        connection.reply(replies.failure(_NOT_SERVING))
+        connection.reply(replies.failure(NOT_SERVING))
         return
     uses = {place: use for place, arguments in enumerate(commands) if (use := _use_of(connection, arguments))}
     parts = _parts(connection, uses, bool(watched))
-    first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
+    try:
+        first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
+    except CallerError:
+        if watched or any(use.keys for use in uses.values()):
+            raise
+        parts, first = [], 0
     header = b"*%d\r\n" % len(commands)
     if not parts:
         connection.reply(header)

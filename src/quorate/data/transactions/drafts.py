@@ -68,7 +68,7 @@ def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest 
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms = draft.expiry_ms
     if not draft.replaced:
-        changes = _edits(draft, after)
+        changes = _edits(draft, found, after)
         if changes is not None:
             return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
         if expiry_ms == BUCKET:
@@ -80,7 +80,7 @@ def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest 
     return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
 
 
-def _edits(draft: Draft, after: GetResult) -> list[Change] | None:
+def _edits(draft: Draft, found: GetResult, after: GetResult) -> list[Change] | None:
     """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
     changes: list[Change] = []
     trail = draft.changes
@@ -92,7 +92,11 @@ def _edits(draft: Draft, after: GetResult) -> list[Change] | None:
     if len(names) + len(additions) >= CHANGES_MAX:
         return None
     if after.collection is not None:
-        return [_cell_change(after.collection.cells, name) for name in sorted(names)]
+        cells, before = after.collection.cells, () if found.collection is None else found.collection.cells
+        if names and not any(cells_of(before, name) or cells_of(cells, name) for name in names):
+            # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
+            return [Change(ASSIGN, *next(assigned_again(cells)))]
+        return [_cell_change(cells, name) for name in sorted(names)]
     # On a node of an older release, an expiry beside additions would miss the number that they are added to.
     return None if additions and draft.expiry_ms != BUCKET else additions
 

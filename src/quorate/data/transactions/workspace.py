@@ -149,6 +149,10 @@ class Workspace:
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return self._store.bucket_properties(bucket)
 
+    @property
+    def serves(self) -> bool:
+        return self._store.serves
+
     def transactions(self) -> None:
         """Transactions do not nest."""
 

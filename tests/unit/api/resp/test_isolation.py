@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from quorate.core.buckets import BucketProperties
@@ -128,3 +130,59 @@ def test_a_transaction_leaves_what_its_commands_alone_would_leave(ttl: int) -> N
                 assert client.call(read[0], "k", *read[1:]) == client.call(read[0], "l", *read[1:]), (first, second)
             lifetimes = [client.call("TTL", name) for name in ("k", "l")]
             assert abs(lifetimes[0] - lifetimes[1]) <= 1, (first, second, lifetimes)
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize(
+    ("first", "add", "remove"),
+    [
+        (("HSET", "k", "a", 1), ("HINCRBY", "k", "b", 1), ("HDEL", "k", "b")),
+        (("SADD", "k", "a"), ("SADD", "k", "b"), ("SREM", "k", "b")),
+        (("ZADD", "k", 1, "a"), ("ZADD", "k", 2, "b"), ("ZREM", "k", "b")),
+        (("RPUSH", "k", "a"), ("RPUSH", "k", "b"), ("RPOP", "k")),
+    ],
+)
+def test_adding_and_removing_an_element_is_a_write(
+    level: int, first: tuple[Any, ...], add: tuple[Any, ...], remove: tuple[Any, ...]
+) -> None:
+    clients = Clients(defaults=BucketProperties(conflicts="none", strict=True, ttl=100), level=level)
+    client, watcher = clients.client(), clients.client()
+    client.call(*first)
+    value = client.call("KV.GET", "k")[1][0][0]
+    watcher.call("WATCH", "k")
+    clients.cluster.world.run(5_000)
+    client.together(("MULTI",), add, remove, ("EXEC",))
+    assert client.call("PTTL", "k") > 99_000
+    assert client.call("KV.GET", "k")[1][0][0] == value
+    assert watcher.together(("MULTI",), ("DEL", "k"), ("EXEC",))[-1] is None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("WATCH", "k"),
+        ("EVAL", "return 1", 1, "k"),
+        ("SET", "k", 1, "NX"),
+        ("HSETNX", "k", "a", 1),
+        ("EXPIRE", "k", 5, "NX"),
+        ("RPUSH", "k", 1),
+        ("BLPOP", "k", 1),
+    ],
+)
+def test_a_node_that_does_not_serve_cannot_tell_the_kind_of_a_bucket(command: tuple[Any, ...]) -> None:
+    clients = Clients(defaults=BucketProperties())
+    assert clients.client().call(*command).startswith("ERR")
+    clients.cluster.nodes[1].view.serves = False
+    assert clients.client().call(*command).startswith("UNAVAILABLE")
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("middle", [("KEYS", "*"), ("SCAN", 0), ("FLUSHDB",), ("KV.GET", "k"), ("KV.PUT", "k", 2)])
+@pytest.mark.parametrize("around", [("SET", "k", 1), ("EVAL", "return 1", 0)])
+def test_a_batch_on_always_writable_keys_is_never_refused(
+    level: int, middle: tuple[Any, ...], around: tuple[Any, ...]
+) -> None:
+    client = Clients(3, BucketProperties(), level).client()
+    expected = client.call(*around)
+    first, _, last, value = client.together(("MULTI",), around, middle, around, ("GET", "other"), ("EXEC",))[-1]
+    assert (first, last, value) == (expected, expected, None)

@@ -26,6 +26,7 @@ from quorate.core.cells import LIST, SORTED_SET
 from quorate.core.errors import CallerError
 from quorate.core.store import Failure
 from quorate.core.users import EVERYTHING
+from quorate.data.failures import NOT_SERVING
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues
@@ -221,6 +222,9 @@ def _blocking(name: str, kind: bytes, last: bool, which: str) -> Command:
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         keys = [connection.key(key) for key in arguments[1:-1]]
+        if not connection.store.serves:
+            connection.reply(replies.failure(NOT_SERVING))
+            return
         require_no_conflicts(connection.store, keys, f"{name.upper()} needs", _WHY)
         try:
             timeout_s = float(arguments[-1])

@@ -146,7 +146,8 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if limit[2] is not None:
             request = _as_repeat(connection, request, limit[0], limit[2])
         if is_typed(request.content_type):
-            serialised = connection.store.bucket_properties(bucket).serialised
+            # A node that does not serve cannot tell, and refuses the put as unavailable.
+            serialised = connection.store.bucket_properties(bucket).serialised or not connection.store.serves
             request = typed_put(request, connection.server.clock.wall_ms(), serialised)
     put(connection, request)
 

@@ -1,0 +1,17 @@
+"""How an operation of the data layer ends if the store cannot carry it out."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.store import Failure
+
+NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node has not reached the cluster; ask another")
+
+
+class Failed(Exception):
+    """The store has failed a request."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
