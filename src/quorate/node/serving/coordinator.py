@@ -248,7 +248,7 @@ class Coordinator:
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
             limit = self.ports.options.value_bytes_max
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
-        if request.condition and not bucket.serialised:
+        if request.condition and not bucket.serialised and self.view.serves:
             refusal = Failure("caller", needs_serialised(request.bucket))
         elif (request.delivery is not None or request.step is not None) and not bucket.serialised:
             refusal = Failure("unavailable", WITH_CONFLICTS)

@@ -167,6 +167,7 @@ def test_adding_and_removing_an_element_is_a_write(
         ("EXPIRE", "k", 5, "NX"),
         ("RPUSH", "k", 1),
         ("BLPOP", "k", 1),
+        ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
 def test_a_node_that_does_not_serve_cannot_tell_the_kind_of_a_bucket(command: tuple[Any, ...]) -> None:
