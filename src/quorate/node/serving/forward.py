@@ -177,6 +177,8 @@ class ForwardOperation:
         """The budget protects replicas that are slow. A target that has stopped responding does no work twice."""
         detector = self.coordinator.peers.detector
         has_stopped = self.target in detector.silent or self.target in detector.suspects
+        if self._has_delivery() and self.placement.spans_regions and not has_stopped:
+            return False  # Its round across regions may just be slow. A second proposer would outbid it, and both fail.
         return (has_stopped and self._has_delivery()) or self.coordinator.load.retries.take()
 
     def _has_delivery(self) -> bool:
