@@ -228,6 +228,8 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
         case ["COPY", target, "REPLACE"]:
             return int(_copy(step, key, Key(step, target)))
         case ["RENAME", target]:
+            if step.conflicts == "siblings" and sum(map(is_text, key.facts())) > 1 and key.choose.maybe():
+                raise Refused("ERR")  # The twin's bucket cannot hold siblings.
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
             if step.unfinished and key.choose.maybe():
