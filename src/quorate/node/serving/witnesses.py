@@ -14,32 +14,31 @@ if TYPE_CHECKING:
 
 
 class Witnesses:
-    """Counts the replicas that have stored one write. As for "not found", a replica that is catching up does not count.
+    """Counts the replicas that have stored one write. At least one of them must not be catching up."""
 
-    If all replicas have stored it, one that has caught up is enough.
-    """
-
-    __slots__ = ("_complete", "_missing", "needed")
+    __slots__ = ("_complete", "_missing", "_stored", "needed")
 
     def __init__(self, coordinator: Coordinator, placement: Placement, key: bytes, needed: int) -> None:
         self.needed = needed
         self._missing = list(placement.others)
-        self._complete = int(placement.coordinates and not coordinator.filling.may_lack_writes(key))
+        self._stored = int(placement.coordinates)
+        self._complete = placement.coordinates and not coordinator.filling.may_lack_writes(key)
 
     def on_stored(self, member: int, complete: bool) -> None:
         if member in self._missing:
             self._missing.remove(member)
-            self._complete += int(complete)
+            self._stored += 1
+            self._complete = self._complete or complete
 
     def suffice(self) -> bool:
-        return self._complete >= (self.needed if self._missing else 1)
+        return self._complete and self._stored >= self.needed
 
     def may_suffice(self, coordinator: Coordinator) -> bool:
         """True if they would suffice once every replica that can be reached has stored the write."""
         usable = 0
         for member in self._missing:
             usable += int(coordinator.peers.usable(member))
-        return self._complete + usable >= (self.needed if usable < len(self._missing) else 1)
+        return (self._complete or usable > 0) and self._stored + usable >= self.needed
 
 
 def witnesses_of(
