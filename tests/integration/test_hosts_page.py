@@ -88,7 +88,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
 
 
 def commands(page: str) -> list[str]:
-    return re.findall(r"^quorate .*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
+    return re.findall(r"^quorate \w.*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
 
 
 def test_the_page_starts_a_cluster_adds_a_host_and_replaces_a_disk(hosts: Hosts) -> None:

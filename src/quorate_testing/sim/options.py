@@ -18,13 +18,6 @@ from quorate_testing.sim.history import Violation
 class SimOptions(msgspec.Struct, frozen=True):
     """What a run depends on besides its seed."""
 
-    workload: Literal["storage", "mixed", "transactions"] = "storage"
-    """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
-    `transactions`: several keys at once, under every fault (`transactions`)."""
-    features: tuple[str, ...] = ()
-    """Of the mixed workload; empty: the seed chooses."""
-    level: int = 0
-    """The cluster's feature level; 0: the highest."""
     nodes: int = 0
     """Founding members; 0: the seed chooses."""
     seconds: float = 60.0
@@ -49,6 +42,13 @@ class SimOptions(msgspec.Struct, frozen=True):
     """Names of faults, as the transcript shows them (`f12`), that do not happen: how a failing run is made smaller."""
     mutant: str = ""
     """A bug that is planted on purpose (`mutants`); "" is the code as it is."""
+    workload: Literal["storage", "mixed", "transactions"] = "storage"
+    """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
+    `transactions`: several keys at once, under every fault (`transactions`)."""
+    features: tuple[str, ...] = ()
+    """Of the mixed workload; empty: the seed chooses."""
+    level: int = 0
+    """The cluster's feature level; 0: the highest."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

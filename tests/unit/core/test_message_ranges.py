@@ -20,6 +20,8 @@ LIMITED_BY_THE_FRAME = [
     "Record.siblings",
     "Record.cells",
     "Context.clock",
+    "Intent.version",
+    "Step.keys",
     "GetResult.siblings",
     "Collection.cells",
 ]

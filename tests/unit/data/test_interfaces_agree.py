@@ -153,7 +153,8 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
 
     async def run_node() -> None:
         while True:
-            node.cluster.world.run(1)
+            # Almost no virtual time passes while the clients wait for real sockets, however long that takes.
+            node.cluster.world.run(1 if node.cluster.nodes[1].load.in_flight else 0.01)
             await asyncio.sleep(0)
 
     http = HttpServer(node.cluster.nodes[1], node.cluster.ports[1], FakeScheduler())
