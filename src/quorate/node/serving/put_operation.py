@@ -333,7 +333,7 @@ class PutOperation(PutTally):
             verdict = self.on_deadline()
         if verdict == SUCCEED or self.waits:
             unseen = self.witnesses is not None and not self.witnesses.suffice()
-            self.waits = (unseen or self.uncertain_copies > 0) and self._others_know()
+            self.waits = (unseen or self.uncertain_copies > 0) and self._others_know(even_suspected=unseen)
             if self.waits:
                 return
             if self.contested and not unseen:
@@ -351,11 +351,16 @@ class PutOperation(PutTally):
         if not self.awaited:
             self._close()
 
-    def _others_know(self) -> bool:
-        """Is there an answer to come from a home that may know what this put has to replace?"""
+    def _others_know(self, even_suspected: bool) -> bool:
+        """True if a replica that may know what this put has to replace has yet to answer.
+
+        A removal that lacks witnesses also waits for slow replicas: without them, its outcome is unknown.
+        """
         coordinator, homes = self.coordinator, self.placement.homes
         return any(
-            member in homes and member != coordinator.ports.number and coordinator.peers.usable(member)
+            member in homes
+            and member != coordinator.ports.number
+            and (even_suspected or coordinator.peers.usable(member))
             for member in self.awaited
         )
 
