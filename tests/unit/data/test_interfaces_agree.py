@@ -7,7 +7,9 @@ commands that ran alone. Rounds are far apart, so a lifetime that restarts by mi
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
+import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import pairwise
@@ -211,6 +213,25 @@ def test_a_write_restarts_the_buckets_ttl_and_keeps_a_lifetime_of_the_keys_own(
     node.cluster.world.run(10_000)
     node.redis.call(*command.split())
     assert node.redis.call("TTL", "b:new" if "new" in command else "b:k") == ttl
+
+
+def test_a_garbage_collection_does_not_use_up_a_script() -> None:
+    def pause(*_: object) -> None:
+        if any(frame.f_code.co_name == "_on_call" for frame, _ in traceback.walk_stack(None)):
+            paused.append(True)
+
+    cluster = SmallCluster(1, defaults=BucketProperties(n=1, r=1, w=1, conflicts="none", strict=True))
+    client = ClusterClient(cluster, server_of(cluster, 1))
+    paused: list[bool] = []
+    thresholds = gc.get_threshold()
+    gc.callbacks.append(pause)
+    gc.set_threshold(1, 1_000_000, 1_000_000)
+    try:
+        assert client.call("EVAL", "return redis.call('INCR', KEYS[1])", 1, "b:k") == 1
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(pause)
+    assert not paused and gc.isenabled()
 
 
 @pytest.mark.parametrize("write", ["'HINCRBY', KEYS[1], 'n', 1", "'INCR', KEYS[1]", "'RPUSH', KEYS[1], 'e'"])

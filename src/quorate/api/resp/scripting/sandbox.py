@@ -14,6 +14,7 @@ there either.
 
 from __future__ import annotations
 
+import gc
 import hashlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -96,6 +97,8 @@ class LuaSandbox:
             return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB)
         table = self._runtime.table_from
         self._call = call
+        collects = gc.isenabled()
+        gc.disable()  # A collection of the whole heap would count against the script's time limit.
         try:
             done, reply = self._run(function, table(keys), table(arguments), null)
         except lua51.LuaError as error:
@@ -103,6 +106,8 @@ class LuaSandbox:
             done, reply = False, b"ERR " + (_TOO_LONG if _TOO_LONG.decode() in str(error) else b"not enough memory")
         finally:
             self._call = _no_command
+            if collects:
+                gc.enable()
         if self._runtime.get_memory_used() > SCRIPT_MEMORY_BYTES_MAX // 2:
             self.spent = True
         return done, reply
