@@ -136,6 +136,7 @@ def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(("push", "pop"), [("RPUSH", "BLPOP"), ("LPUSH", "BRPOP"), ("RPUSH", "BRPOP")])
 @pytest.mark.parametrize("jobs", ["abc", "abcde"])
 def test_elements_that_are_put_back_together_keep_their_order(

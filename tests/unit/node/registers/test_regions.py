@@ -128,6 +128,7 @@ def test_restored_records_reach_the_copies(node: int) -> None:
     check(cluster, b"first")
 
 
+@pytest.mark.sources
 def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise StorageError("input/output error")
