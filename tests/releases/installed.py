@@ -32,7 +32,6 @@ class Release:
 RELEASES = [
     Release("f4cb35e", rolling=False),
     Release("ec8aa74"),
-    Release("b8c31c8"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
