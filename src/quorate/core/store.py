@@ -229,6 +229,9 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     retry_after_ms: Count = 0
 
 
+OTHER_SEGMENT: Final = "the key to begin after is in another segment"
+
+
 class KeysRequest(msgspec.Struct, frozen=True):
     """List keys that begin with `prefix`. If it contains a `{tag}`, they are all in one partition, and in order."""
 
@@ -247,6 +250,10 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """The last key first."""
     values: bool = False
     """Read the keys as well."""
+    segment: tuple[int, int] = (0, 1)
+    """(i, n): only the i-th of n disjoint parts of a listing without a tag. A part has whole partitions, or none."""
+    after: bytes = b""
+    """Without a cursor: begin after this key, which has a tag. It need not exist."""
 
 
 class KeysPage(msgspec.Struct, frozen=True):

@@ -36,7 +36,15 @@ import msgspec
 
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.keyspace import ALL_BUCKETS, canonical_name, key_hash, slot_of_tag, split_listed_key, storage_key
+from quorate.core.keyspace import (
+    ALL_BUCKETS,
+    canonical_name,
+    check_tag,
+    key_hash,
+    slot_of_tag,
+    split_listed_key,
+    storage_key,
+)
 from quorate.core.limits import (
     KEY_BYTES_MAX,
     LIST_PAGE_KEYS_MAX,
@@ -58,7 +66,7 @@ from quorate.core.messages import (
 )
 from quorate.core.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.core.record import decode_record
-from quorate.core.store import Failure, GetRequest, GetResult, KeysPage, KeysRequest, got
+from quorate.core.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest, got
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.serving.get_operation import NO_ROOM
 from quorate.node.serving.replica import Replica
@@ -137,6 +145,9 @@ class Listing:
         if len(self._request.prefix) > KEY_BYTES_MAX:
             self._reply(KeysPage([], ""))  # No key begins with that, and no peer takes the question.
             return
+        if self._partition > self._last_partition:
+            self._reply(KeysPage([], ""))  # An empty segment.
+            return
         self._next_window()
 
     def _begin_walk(self) -> None:
@@ -152,6 +163,8 @@ class Listing:
                     "the cursor is that of another listing; pass the same arguments as for the page before"
                 )
             self._partition = self._last_partition
+        else:
+            self._enter_segment(partitions)
         for bound in (request.start, request.stop):
             if request.prefix and bound.startswith(request.prefix):
                 begins = request.prefix[:32].decode("utf-8", "replace")
@@ -159,6 +172,18 @@ class Listing:
             if len(request.prefix + bound) > KEY_BYTES_MAX:
                 raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes, so no range begins or ends with more")
         self._began = self._partition, self._next_key
+
+    def _enter_segment(self, partitions: int) -> None:
+        """Raises `CallerError`."""
+        request = self._request
+        index, count = request.segment
+        first, self._last_partition = index * partitions // count, (index + 1) * partitions // count - 1
+        self._partition = max(self._partition, first)
+        if request.after and not request.cursor:
+            self._partition = check_tag(request.bucket, request.after) * partitions // SLOTS
+            self._next_key = request.after + b"\x00"
+            if not first <= self._partition <= self._last_partition:
+                raise CallerError(OTHER_SEGMENT)
 
     def _next_window(self) -> None:
         """Ask R replicas of each of the next partitions."""
