@@ -32,7 +32,7 @@ from quorate.node.ports import Ports
 from quorate.node.registers.lifetimes import RegisterLifetime
 from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
-from quorate.node.serving import repeats
+from quorate.node.serving import repeat_reads, repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.claims import Claims, is_claim, may_wait
 from quorate.node.serving.deliveries import Deliveries
@@ -377,7 +377,7 @@ class Coordinator:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif request.repeated and not caught_up and repeats.needs_read(request, placement):
             then = partial(self._put_caught_up, request, reply)
-            repeats.catch_up(self, bucket, placement, key, timeout_ms, reply, then)
+            repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
         else:
             self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, witnesses)
 
@@ -433,8 +433,11 @@ class Coordinator:
             self.storage.records.recent.note(key, operation_id, request.value, request.delete)
         self.store_and_send(operation, home, marker, found[2])
 
-    def _put_caught_up(self, request: PutRequest, reply: PutReply, left_ms: int) -> None:
-        self.put(request, reply, left_ms, True)
+    def _put_caught_up(self, request: PutRequest, reply: PutReply, left_ms: int | Failure) -> None:
+        if isinstance(left_ms, Failure):
+            reply(self.load.put_failed(left_ms))
+        else:
+            self.put(request, reply, left_ms, True)
 
     def waited_ms(self, request: PutRequest, left_ms: int) -> int:
         """How much of the time limit of `request` has passed."""

@@ -1,7 +1,7 @@
 """Repeated puts and deletes in always-writable buckets: applied only if no earlier attempt was.
 
 `node.storage.recent_operations` has the proofs. They are about this node's record, so the coordinator first reads what
-other replicas hold. If it cannot reach enough of them, or another region, the outcome is unknown.
+other replicas hold, in every region. If it cannot reach enough of them, the outcome is unknown.
 
 The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
 accepted, and every write that such a retry could undo is concurrent with the call.
@@ -9,22 +9,18 @@ accepted, and every write that such a retry could undo is concurrent with the ca
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.dotted_version_vectors import context_after
-from quorate.core.errors import StorageError
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, shows
 from quorate.core.record import encode_record
 from quorate.core.removals import overlap
-from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
-from quorate.node.serving.get_operation import GetOperation
-from quorate.node.serving.put_operation import PutReply
+from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
 from quorate.node.storage.new_versions import Coordinated
 from quorate.node.storage.records import Previous
-from quorate.node.view import BucketView, Placement
+from quorate.node.view import Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -35,43 +31,8 @@ _CALL_MS_MIN: Final = 2_000
 
 
 def needs_read(request: PutRequest, placement: Placement) -> bool:
-    """True if this node must `catch_up` before it judges the repeat `request`."""
+    """True if this node must read the others (`repeat_reads`) before it judges the repeat `request`."""
     return request.operation != 0 and request.age_ms != FIRST_ATTEMPT and placement.coordinates
-
-
-def catch_up(
-    coordinator: Coordinator,
-    bucket: BucketView,
-    placement: Placement,
-    key: bytes,
-    timeout_ms: int,
-    reply: PutReply,
-    then: Callable[[int], None],
-) -> None:
-    """Merge what other replicas hold into this node's record, and call `then` with the time that is left."""
-    clock = coordinator.ports.clock
-    ends_ms = clock.monotonic_ms() + timeout_ms
-    r = min(bucket.properties.r_before_write, 1 + sum(map(coordinator.peers.usable, placement.others)))
-    if r == 1:
-        then(timeout_ms)
-        return
-    get = GetOperation(coordinator, bucket, placement, key, r, max(1, timeout_ms // 2))
-
-    def on_read(result: GetResult | Failure) -> None:
-        # A read of an absent key also fails if replicas answer that are still being filled.
-        if isinstance(result, Failure) and len(get.answers) < r and any(map(coordinator.peers.usable, get.awaited)):
-            why = f"an earlier attempt may have been done, and could not be looked up: {result.message}"
-            reply(coordinator.load.put_failed(Failure("unknown", why, result.missing)))
-            return
-        try:
-            if get.merged and coordinator.view.version == get.version:
-                coordinator.storage.merge(key, get.merged, bucket, _ignore, None)
-        except StorageError as error:
-            reply(coordinator.load.put_failed(Failure("unavailable", f"this node's disk failed: {error}")))
-            return
-        then(max(1, int(ends_ms - clock.monotonic_ms())))
-
-    get.start(on_read)
 
 
 def judge(
@@ -87,7 +48,7 @@ def judge(
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if not request.repeated or shows(record, request.operation):
         return None
-    if not _is_within_call(request) and _is_cut_off(coordinator, placement, request):
+    if not is_within_call(request) and _is_cut_off(coordinator, placement, request):
         return Failure("unknown", CUT_OFF)
     waited_ms = coordinator.waited_ms(request, left_ms)
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
@@ -95,7 +56,8 @@ def judge(
     return None
 
 
-def _is_within_call(request: PutRequest) -> bool:
+def is_within_call(request: PutRequest) -> bool:
+    """True if the call that sent the first attempt of the repeat `request` has not returned yet."""
     if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
         return True
     return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
@@ -107,8 +69,4 @@ def _is_cut_off(coordinator: Coordinator, placement: Placement, request: PutRequ
     needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
     if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:
         return True
-    return not all(any(map(peers.usable, replicas)) for replicas in placement.far)
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass
+    return any(sum(map(peers.usable, far)) < overlap(len(far), bucket.w, bucket.w) for far in placement.far)

@@ -11,7 +11,7 @@ from quorate.client.wire.protocol import Command, Safety
 from quorate.core.buckets import BucketProperties
 from quorate.core.changes import IF_ABSENT, IF_PRESENT
 from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
-from quorate.core.messages import Message
+from quorate.core.messages import FarWrite, HintedWrite, Message, Write
 from quorate.core.record import Context
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutResult
 from quorate.node.storage.recent_operations import GENERATION_ENTRIES_MAX
@@ -27,13 +27,15 @@ KINDS = [*WRITABLE, "none"]
 class Cluster(MembershipCluster):
     def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
         self.deaf: set[int] = set()
+        self.lost: tuple[tuple[type, ...], list[int]] = (), []
+        """Messages of these kinds do not reach these nodes."""
         defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
         super().__init__(size, defaults=defaults, anti_entropy="options" not in more, **more)
         self.world.run(3_000)
         self.replicas, self.others = self.preference_list(KEY)
 
     def transmit(self, sender: int, target: int, message: Message) -> None:
-        if target not in self.deaf:
+        if target not in self.deaf and not (isinstance(message, self.lost[0]) and target in self.lost[1]):
             super().transmit(sender, target, message)
 
     def do(self, node: int, line: str) -> Any:
@@ -406,3 +408,34 @@ def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) ->
     cluster = Cluster(5, "siblings")
     cluster.stop(*cluster.replicas)
     assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("reachable", [0, 1, 2])
+def test_a_write_with_an_id_succeeds_before_anyone_has_noticed_a_partition(conflicts: str, reachable: int) -> None:
+    cluster = Cluster(5, conflicts)
+    cluster.deaf = set(cluster.replicas) - {cluster.replicas[reachable]}
+    assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("answers", [False, True])
+def test_a_repeat_in_a_region_that_lags_does_not_undo_a_later_write(conflicts: str, answers: bool) -> None:
+    cluster = Cluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
+    region_of = cluster.nodes[1].view.region_of
+    there = [node for node in cluster.nodes if region_of[node] != region_of[1]]
+    cluster.lost = (FarWrite, Write, HintedWrite), there
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.put(1, KEY, b"later")
+    cluster.deaf = set() if answers else cluster.nodes.keys() - there
+    result = cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)
+    assert kind_of(result) in ("done", "unknown")
+    cluster.deaf, cluster.lost = set(), ((), [])
+    cluster.world.run(20_000)
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+def test_a_repeat_that_no_region_has_seen_is_applied() -> None:
+    cluster = Cluster(6, "siblings", regions=("eu", "us"))
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "done"
+    assert cluster.values(1, KEY) == [b"first"]
