@@ -7,6 +7,7 @@ from typing import Final
 from quorate.core.store import Failure
 
 NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node has not reached the cluster; ask another")
+CHANGING_KIND: Final = Failure("unavailable", "nothing was done: the bucket is changing to conflicts=none; try again")
 
 
 class Failed(Exception):

@@ -9,7 +9,7 @@ from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import KeyStore
-from quorate.data.failures import NOT_SERVING, Failed
+from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 
 Key = tuple[bytes, bytes]
 """(bucket, key), as `core.keyspace.split_name` gives them."""
@@ -34,3 +34,14 @@ def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None
         return ALWAYS
     names_a_state = context.clock or (context.key_hash and not context.time)  # Else the writer has seen nothing.
     return IF_UNCHANGED if names_a_state else ALWAYS
+
+
+def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
+    """Before writing several keys one by one: raise `Failed` if their buckets are about to have transactions.
+
+    Other nodes may have switched already, and their clients rely on isolation.
+    """
+    buckets = dict.fromkeys([bucket for bucket, _ in keys])
+    becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)
+    if becoming and not all(store.bucket_properties(bucket).serialised for bucket in buckets):
+        raise Failed(CHANGING_KIND)

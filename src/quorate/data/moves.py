@@ -19,7 +19,7 @@ from quorate.core.cells import COUNTER, assigned_again
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.core.record_types import Cells
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
-from quorate.data.keys import Key
+from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_across
 
@@ -33,6 +33,7 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
     """Run `body`, which writes the target and then calls `remove`."""
     if session.workspace or source == target or session.spans([source, target]) or not _is_level_2(session):
         return await atomically_across(session, [source, target], body)
+    require_lasting_kind(session.store, [source, target])
     token = int(session.database.random() * 2**53)
     asked: list[Key] = []
     try:

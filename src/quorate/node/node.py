@@ -252,7 +252,9 @@ class Node:
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         view = self.view
-        return view.metadata.buckets.properties(bucket) if after else view.bucket(bucket).properties
+        if after and view.ring.transition is not None:
+            return view.metadata.buckets.properties(bucket)
+        return view.bucket(bucket).properties
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         if self.fence.reason:

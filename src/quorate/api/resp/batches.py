@@ -27,7 +27,7 @@ from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import Failure
-from quorate.data.failures import NOT_SERVING
+from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically
@@ -91,6 +91,9 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
+    if len(commands) > 1 and any(_awaits_transactions(connection, arguments) for arguments in commands):
+        connection.reply(replies.failure(CHANGING_KIND))
+        return
     uses = {place: use for place, arguments in enumerate(commands) if (use := _use_of(connection, arguments))}
     parts = _parts(connection, uses, bool(watched))
     try:
@@ -111,9 +114,23 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         connection.run_again([*commands[:first], [EXEC]])
 
 
-def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
+def _command_of(connection: RespConnection, arguments: list[bytes]) -> Command | None:
     table = connection.server.commands_for(connection)
-    command = table.get(arguments[0]) or table.get(arguments[0].upper())
+    return table.get(arguments[0]) or table.get(arguments[0].upper())
+
+
+def _awaits_transactions(connection: RespConnection, arguments: list[bytes]) -> bool:
+    """True if the command names a key of a bucket that is changing to `conflicts=none` (`require_lasting_kind`)."""
+    command, properties = _command_of(connection, arguments), connection.store.bucket_properties
+    try:
+        keys = [connection.key(name) for name in command.keys(arguments)] if command and command.first_key else []
+    except CallerError:
+        return False
+    return any(properties(bucket, True).serialised and not properties(bucket).serialised for bucket, _ in keys)
+
+
+def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
+    command = _command_of(connection, arguments)
     if command is None:
         return None
     writes = "write" in command.flags

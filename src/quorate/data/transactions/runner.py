@@ -17,7 +17,7 @@ from quorate.core.record import Context
 from quorate.core.store import Failure, GetResult, PutResult
 from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.keys import Key, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
@@ -70,6 +70,8 @@ async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Ca
     """As `atomically`. But if a key is in an always-writable bucket, other clients can write between the steps."""
     if all(map(session.is_register, keys)):
         return await atomically(session, keys, body)
+    if len(keys) > 1:
+        require_lasting_kind(session.store, keys)
     return await body(session)
 
 
@@ -78,7 +80,11 @@ async def atomically_across(session: Session, keys: Sequence[Key], body: Callabl
 
     At feature level 1 it therefore runs directly: there, a transaction would write the keys in an order of its own.
     """
-    return await (atomically(session, keys, body) if session.spans(keys) else body(session))
+    if session.spans(keys):
+        return await atomically(session, keys, body)
+    if len(keys) > 1:
+        require_lasting_kind(session.store, keys)
+    return await body(session)
 
 
 def read_modify_write(

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from quorate.api.resp.server import RespServer
 from quorate.core.buckets import DEFAULTS
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
@@ -18,6 +19,7 @@ from quorate.core.messages import HoldsAsk, Message
 from quorate.core.ring.transition import Stage
 from quorate.core.store import Admin, Failure, GetResult, LifetimeRequest, PutRequest, PutResult, RestoredRecord
 from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import Session, command
 
 MODES = ("siblings", "lww", "none")
 DIRECTIONS = list(permutations(MODES, 2))
@@ -504,3 +506,23 @@ def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int)
     cluster.heal()
     cluster.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
     assert isinstance(replies[0], Admin) and cluster.mode(5) == "none"
+
+
+@pytest.mark.parametrize("lines", [["MULTI", "INCR b:x", "INCR b:y", "EXEC"], ["MSET b:x 2 b:y 2"], ["RENAME b:x b:y"]])
+def test_a_node_that_may_lag_behind_the_switch_writes_no_keys_one_by_one(lines: list[str]) -> None:
+    cluster = started()
+    cluster.put(1, b"x", b"1")
+    cluster.stalled = True
+    cluster.change(1, "none")
+
+    def last_reply() -> Any:
+        session = Session(server=RespServer(cluster.nodes[2], cluster.ports[2], cluster.ports[2]))
+        session.connection.data_received(b"".join(command(*line.split()) for line in lines))
+        cluster.world.run(200)
+        return session.replies()[-1]
+
+    assert str(last_reply()).startswith("UNAVAILABLE")
+    assert (cluster.shown(3, b"x"), cluster.shown(3, b"y")) == (b"1", None)
+    cluster.stalled = False
+    cluster.run_until(lambda: cluster.nodes[2].view.ring.transition is None, "the plan ends")
+    assert not isinstance(last_reply(), Exception)
