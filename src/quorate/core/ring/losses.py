@@ -19,7 +19,7 @@ Extent = Literal["all", "partitions", "last_writes"]
 _SENTENCES: Final[dict[Extent, str]] = {
     "all": "all data is lost in {}. Restore it from a backup before clients use it again",
     "partitions": "some partitions have no copy left in {}. Restore them from a backup",
-    "last_writes": "the last acknowledged writes may be lost in {}",
+    "last_writes": "the last acknowledged writes may be lost in {}, and with them parts of transactions",
 }
 
 
