@@ -124,6 +124,9 @@ class UnreliableEngine(MemoryEngine):
             self._maybe_fail("get")
         return super().get(space, key)
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(space, key) for key in keys]
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if self._failures:
             self._maybe_fail("get")

@@ -123,6 +123,9 @@ class DictEngine:
     def get(self, space: Space, key: bytes) -> bytes | None:
         return self.data.get((space, key))
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(space, key) for key in keys]
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         found = sorted(((key, value) for (where, key), value in self.data.items() if where == space), reverse=reverse)
         return iter([(key, value) for key, value in found if start <= key < end])

@@ -335,13 +335,20 @@ DAMAGED_KEYS_MAX: Final = 16_384
 # Collection of tombstones and expired values.
 COLLECT_ENTRIES_MAX: Final = 256
 """Keys that one message about collection may name."""
-COLLECT_BATCH_ENTRIES: Final = 64
+COLLECT_BATCH_ENTRIES: Final = 256
 """Keys that this node names in one: each replica reads as many records in one turn of the loop."""
+COLLECT_READS_MAX: Final = 32
+"""Of these records, how many a replica holds in memory at a time."""
+COLLECT_BATCHES_IN_FLIGHT_MAX: Final = 16
+"""Batches that a node asks about at a time, for each of the two questions."""
+COLLECT_WAITING_BYTES_MAX: Final = 128 * MIB
+"""Of the compressed batches that wait for their second question. When they reach this, the sweep waits."""
 COLLECT_BATCHES_PROVEN_MAX: Final = 256
-"""Batches whose proof is there and whose quiet time is not over; at this the sweep waits."""
 COLLECT_ATTEMPTS_MAX: Final = 3
-COLLECT_PROOFS_REMEMBERED_MAX: Final = 4_096
-"""Proofs of which a member remembers when it confirmed them; one that is forgotten has to be repeated."""
+COLLECT_PROOFS_REMEMBERED_MAX: Final = 262_144
+"""Batches of all members for which a node remembers when it confirmed them. Each member may have its share waiting."""
+COLLECT_PROOFS_REMEMBERED_AT_LEVEL_1: Final = 4_096
+"""The same for nodes of version 0.1."""
 HOLDS_ENTRIES_MAX: Final = 256
 """Records that a node which keeps them no more asks about at once."""
 COLLECT_TIMEOUT_MS: Final = 10_000
@@ -349,8 +356,24 @@ COLLECT_QUIET_MS: Final = 2 * REQUEST_TIMEOUT_MAX_MS + 60_000
 """Between the proof and the removal: longer than any message that carries a record may be under way. A read repair may
 be decided when its read's time is over, and then has as long again."""
 SWEEP_INTERVAL_MIN_MS: Final = 60_000
+SWEEP_CHUNK_RECORDS: Final = 256
+SWEEP_CHUNK_PARTITIONS: Final = 8
+"""What a sweep reads in one turn of the loop, whichever comes first. The engine also passes over removed keys."""
 SWEEP_PAUSE_MS: Final = 50.0
-"""Between two chunks of a sweep, which makes it slow even where nothing else is going on."""
+"""The longest pause between two chunks of a sweep. A large store has shorter ones, so that a pass ends in time."""
+SWEEP_RECORDS_PER_S: Final = 5_000
+"""If a short `grace` would have the sweep read more than this, passes are up to `COLLECT_QUIET_MS` apart."""
+
+# Disk space.
+COMPACTION_CHECK_INTERVAL_MS: Final = 5_000
+COMPACTION_GARBAGE_BYTES_MIN: Final = 16 * MIB
+"""Less garbage than this starts no compaction."""
+COMPACTION_REST_FACTOR: Final = 4
+"""After an automatic compaction, the next one waits for this many times its duration."""
+LOG_BYTES_IDLE_MAX: Final = 8 * MIB
+"""Of the engine's write-ahead log on a node that takes few writes. Above this, the node flushes its memtables."""
+LOG_BYTES_BUSY_MAX: Final = 160 * MIB
+"""The same on any other node."""
 
 # Staleness (docs/use/consistency.md).
 STALENESS_GENERATION_MS: Final = 60_000

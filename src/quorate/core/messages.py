@@ -366,6 +366,9 @@ class CollectAsk(_Request, frozen=True, tag=24):
     """See `core.tombstone_collection_stamps`."""
     again: bool
     """The second time, after a quiet time: all have confirmed the first."""
+    whole: bool = False
+    """From feature level 2 on: the sender has found each of these records dead as a whole. A replica whose digest is
+    the same has the same bytes, and need not decode them."""
 
 
 class Collect(_Request, frozen=True, tag=25):
@@ -373,6 +376,8 @@ class Collect(_Request, frozen=True, tag=25):
 
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
+    whole: bool = False
+    """As in `CollectAsk`."""
 
 
 class CollectReply(_Reply, frozen=True, tag=26):

@@ -205,6 +205,10 @@ class Engine(Protocol):
 
     def get(self, space: Space, key: bytes) -> bytes | None: ...
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        """As `get` for each key. Cheaper, most of all for keys that are near each other."""
+        ...
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Pairs with start ≤ key < end, in key order or `reverse`, as they were when the scan began."""
         ...

@@ -274,6 +274,9 @@ class SimEngine:
         self._check_read()
         return self._disk.values[space].get(key)
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(space, key) for key in keys]
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]

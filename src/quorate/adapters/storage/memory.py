@@ -39,6 +39,9 @@ class MemoryEngine:
             self._refuse()
         return self._values[space].get(key)
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(space, key) for key in keys]
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if not self._open:
             self._refuse()

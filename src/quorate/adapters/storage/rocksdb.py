@@ -117,6 +117,15 @@ class RocksDbEngine:
         except Exception as error:
             raise read_error(self._path, error) from error
 
+    def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
+        if self._closed:
+            self._refuse()
+        try:
+            found: list[bytes | None] = self._families[space].get(list(keys)) or []
+        except Exception:
+            return [self.get(space, key) for key in keys]  # This raises the error for the key that has it.
+        return found
+
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if self._closed:
             self._refuse()

@@ -75,6 +75,13 @@ class CommitQueue:
         queued = self._queued.get(key, _NOT_QUEUED)
         return queued if queued is not _NOT_QUEUED else self._engine_get(_DATA, key)
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """As `get` for each key, but cheaper."""
+        found = self._engine.get_many(_DATA, keys)
+        if not self._queued:
+            return found
+        return [self._queued.get(key, found[place]) for place, key in enumerate(keys)]
+
     def put(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:

@@ -78,6 +78,23 @@ class RecordStore:
         stored = self._commits.get(key)
         if stored is None:
             return None
+        found = self._checked(key, stored)
+        if remember:
+            self._cache.put(key, found)
+        return found
+
+    def read_many(self, keys: list[bytes]) -> list[Stored | None]:
+        """What is stored under each key, for background work: it bypasses the cache, and a damaged record counts as
+        absent. Raises `StorageError`."""
+        found: list[Stored | None] = []
+        for place, stored in enumerate(self._commits.get_many(keys)):
+            try:
+                found.append(None if stored is None else self._checked(keys[place], stored))
+            except DamagedRecord:
+                found.append(None)
+        return found
+
+    def _checked(self, key: bytes, stored: bytes) -> Stored:
         try:
             found = unpack(key, stored)
         except DamagedRecord:
@@ -85,8 +102,6 @@ class RecordStore:
             raise
         if self._trees.counts_as_absent(key):
             self._trees.found_whole(key)
-        if remember:
-            self._cache.put(key, found)
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
@@ -241,10 +256,14 @@ class RecordStore:
             return False
         if stored is None or stored[0] != digest:
             return False
-        self._trees.update(key, digest)
+        self.remove_read(key, stored, callback, argument)
+        return True
+
+    def remove_read(self, key: bytes, stored: Stored, callback: CommitCallback, argument: Any) -> None:
+        """Remove the record that `read` or `read_many` has just returned; `callback(argument, durable)` follows."""
+        self._trees.update(key, stored[0])
         self._cache.forget(key)
         self._commits.put(key, None, False, callback, argument)
-        return True
 
     def remove_damaged(self, key: bytes) -> None:
         """Remove the bytes of a record that is known to be damaged (see `damage`); any other stays."""
