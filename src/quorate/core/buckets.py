@@ -262,8 +262,9 @@ def needs_serialised(
     """The error for a feature that an always-writable bucket refuses, with the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return (
-        f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. To change it: "
-        f"quorate bucket set {name} conflicts=none"
+        f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. Such a bucket fails requests "
+        "unless a majority of the replicas is reachable. For all buckets of a new cluster, give --conflicts none to "
+        f"quorate up or quorate start. For this bucket: quorate bucket set {name} conflicts=none"
     )
 
 

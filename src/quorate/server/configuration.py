@@ -18,6 +18,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from quorate.core.buckets import Conflicts
 from quorate.core.errors import StartupError
 from quorate.core.limits import (
     CLOCK_SKEW_MAX_MS,
@@ -121,6 +122,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """For a new cluster only: number of partitions, a power of two. Default: 1024."""
     grace_s: int = 0
     """For a new cluster only: seconds for which tombstones are kept. Default: 86400 (a day)."""
+    conflicts: Conflicts | Literal[""] = ""
+    """For a new cluster only: the default kind of bucket, `siblings`, `lww` or `none`. With `none`, locks, lists and
+    scripts work in every bucket, and every request needs a majority of its replicas. Default: `siblings`."""
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     """Largest value that the node accepts, in bytes."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
@@ -294,6 +298,11 @@ def _check_others(configuration: NodeConfiguration) -> None:
         )
     if configuration.join and (configuration.partitions or configuration.grace_s):
         raise StartupError("partitions and grace_s are settled when a cluster is made; a node that joins has none")
+    if configuration.join and configuration.conflicts:
+        raise StartupError(
+            "--conflicts applies to a new cluster, not to a node that joins. To change a running cluster: "
+            f"quorate bucket set --defaults conflicts={configuration.conflicts}"
+        )
 
 
 def _check_labels(configuration: NodeConfiguration) -> None:

@@ -12,6 +12,7 @@ from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, 
 from quorate.cli.nodes.supervisor import RunOptions, Supervisor
 from quorate.cli.nodes.up import _suggestions
 from quorate.core.errors import StartupError
+from quorate.core.ring.metadata import of_value
 from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration
@@ -30,6 +31,15 @@ def test_ports_follow_from_the_base(tmp_path: Path) -> None:
     assert plan.created
     assert not plan_cluster(tmp_path).created
     assert plan_cluster(tmp_path, nodes=2, port=port).cluster == plan.cluster
+
+
+def test_a_new_cluster_can_have_conflicts_none_as_its_default(tmp_path: Path) -> None:
+    plan = plan_on_free_ports(tmp_path, nodes=3, partitions=16, conflicts="none")
+    for cluster in (plan.cluster, plan_cluster(tmp_path).cluster, plan_cluster(tmp_path, conflicts="none").cluster):
+        properties = of_value(cluster.founding()).buckets.properties(b"jobs")
+        assert (properties.conflicts, properties.n, properties.w) == ("none", 3, 2)
+    with pytest.raises(StartupError, match="--conflicts none"):
+        plan_cluster(tmp_path, conflicts="lww")
 
 
 def test_workers_have_the_ports_of_their_number_and_a_host_of_their_own(tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ import msgspec
 
 from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import NodeSpec
+from quorate.core.buckets import Conflicts
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
 from quorate.core.ring.workers import by_host, worker_name
@@ -88,6 +89,7 @@ def plan_cluster(
     password: str | None = None,
     grace_s: int | None = None,
     workers: int | None = None,
+    conflicts: Conflicts | None = None,
 ) -> LocalCluster:
     """The cluster in `path`, or a new one there; None: as it is, or the default.
 
@@ -103,7 +105,7 @@ def plan_cluster(
     if known is None:
         _refuse_orphans(path)
         members = _members(nodes or NODES_DEFAULT, workers or 1, port or PORT_DEFAULT)
-        cluster = _create(members, engine, partitions, password, grace_s)
+        cluster = _create(members, engine, partitions, password, grace_s, conflicts)
         write_cluster_file(cluster_path, cluster)
         return LocalCluster(path, cluster, created=True)
     hosts = [len(workers_there) for _, workers_there in by_host(known.ring.members, lambda one: (one.name, one.host))]
@@ -114,6 +116,7 @@ def plan_cluster(
         "--engine": (engine, known.engine),
         "--partitions": (partitions, known.ring.partitions),
         "--grace": (grace_s, known.grace_s),
+        "--conflicts": (conflicts, known.conflicts or "siblings"),
     }
     _refuse_changes(path, has)
     if password is not None and password != known.password:
@@ -133,6 +136,7 @@ def _create(
     partitions: int | None,
     password: str | None,
     grace_s: int | None,
+    conflicts: Conflicts | None,
 ) -> ClusterFile:
     if partitions is not None:
         check_partitions(partitions)
@@ -146,7 +150,7 @@ def _create(
         ):
             bind(address, what).close()
     return found_cluster(
-        new_id(), members, partitions or 0, engine or "", password=password or "", grace_s=grace_s or 0
+        new_id(), members, partitions or 0, engine or "", password or "", "", grace_s or 0, conflicts or ""
     )
 
 

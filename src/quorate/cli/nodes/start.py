@@ -73,6 +73,11 @@ from quorate.server.directory.worker_directory import WORKERS_FILE
 @click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
 @click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
 @click.option("--grace", "grace_s", type=int, metavar="SECONDS", help="Time that a new cluster keeps tombstones.")
+@click.option(
+    "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
+    help="Default kind of bucket in a new cluster. Choose none for software made for Redis: locks, lists and scripts "
+    "then work, but every request needs a majority of its replicas.  [default: siblings]",
+)  # fmt: skip
 @click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
 @click.option(
     "--log-level",

@@ -25,7 +25,8 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 
 @click.command(
     "up",
-    epilog="\b\nExamples:\n  quorate up\n  quorate up --nodes 5 --port 8400 --data /tmp/five --engine memory\n"
+    epilog="\b\nExamples:\n  quorate up\n  quorate up --conflicts none\n"
+    "  quorate up --nodes 5 --port 8400 --data /tmp/five --engine memory\n"
     "  quorate up --nodes 3 --workers 2 --data /tmp/six",
 )
 @click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes.  [default: 3]")
@@ -52,6 +53,11 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
     "--grace", "grace_s", type=int, metavar="SECONDS",
     help="Minimum time to keep tombstones of deleted keys.  [default: 86400]",
 )  # fmt: skip
+@click.option(
+    "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
+    help="Default kind of bucket in a new cluster. Choose none for software made for Redis: locks, lists and scripts "
+    "then work, but every request needs a majority of its replicas.  [default: siblings]",
+)  # fmt: skip
 @cluster_password_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines on stdout, for programs.")
 def up_command(
@@ -62,6 +68,7 @@ def up_command(
     engine: Any,
     partitions: int | None,
     grace_s: int | None,
+    conflicts: Any,
     password: str | None,
     as_json: bool,
 ) -> int:
@@ -70,7 +77,7 @@ def up_command(
     Run it again with the same --data to resume the same cluster.
     """
     keep_private()
-    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers)
+    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers, conflicts)
     close_to_others(plan.path)
     environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
     options = RunOptions("node", environment, as_events=as_json, controlled=True)

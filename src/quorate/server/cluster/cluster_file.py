@@ -22,7 +22,7 @@ from typing import Literal
 
 import msgspec
 
-from quorate.core.buckets import BucketTable, copies_for
+from quorate.core.buckets import BucketSettings, BucketTable, Conflicts, copies_for
 from quorate.core.errors import CallerError, PeerError, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
@@ -74,6 +74,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """See `core.ring.secrets`."""
     feature_level: int = FEATURE_LEVEL_MIN
     """That of `ring`. It is the file's format, so older programs refuse the file."""
+    conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET
+    """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
 
     @property
     def cluster_id(self) -> str:
@@ -86,7 +88,9 @@ class ClusterFile(msgspec.Struct, frozen=True):
                 value = _decode(bytes.fromhex(self.decided))
                 of_value(value)
                 return value
-            buckets = BucketTable(copies_for(hosts_of(self.ring.members)))
+            buckets = BucketTable(
+                copies_for(hosts_of(self.ring.members)), BucketSettings(conflicts=self.conflicts or None)
+            )
             secrets = [ClusterSecret(self.secret, self.membership_key)]
             metadata = ClusterMetadata(staged(self.ring), buckets, secrets=secrets)
             return to_value(metadata.at_level(self.feature_level), forced=0)
@@ -139,6 +143,7 @@ def found_cluster(
     password: str = "",
     secret: str = "",
     grace_s: int = 0,
+    conflicts: Conflicts | Literal[""] = "",
 ) -> ClusterFile:
     """A new cluster of `members`. What is 0 or empty is the default, and of the secret a fresh one.
 
@@ -157,6 +162,7 @@ def found_cluster(
         new=True,
         membership_key=secrets.token_hex(SECRET_BYTES),
         feature_level=FEATURE_LEVEL_MAX,
+        conflicts=conflicts or msgspec.UNSET,
     )
 
 

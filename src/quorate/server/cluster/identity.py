@@ -315,6 +315,7 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
         configuration.password,
         configuration.secret,
         configuration.grace_s,
+        configuration.conflicts,
     )
 
 

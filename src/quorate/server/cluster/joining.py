@@ -22,7 +22,7 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import uvloop
 
@@ -31,6 +31,7 @@ from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import answering, ask, cluster_at
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
+from quorate.core.buckets import Conflicts
 from quorate.core.errors import CallerError, PeerError, StartupError
 from quorate.core.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.core.membership.ring_consensus import RingValue, value_fault
@@ -78,6 +79,7 @@ class Application(NamedTuple):
     tls: PeerTls
     partitions: int = 0
     grace_s: int = 0
+    conflicts: Conflicts | Literal[""] = ""
 
 
 def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
@@ -208,6 +210,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
         tls=peer_tls(configuration),
         partitions=configuration.partitions,
         grace_s=configuration.grace_s,
+        conflicts=configuration.conflicts,
     )
 
 
@@ -395,6 +398,7 @@ class Waiting:
             application.password,
             application.secret,
             application.grace_s,
+            application.conflicts,
         )
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         own = members[0]
