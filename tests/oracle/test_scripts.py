@@ -73,6 +73,55 @@ REPLIES = [
     "unknown = 1",
     "error('no')",
 ]
+NUMBERS = "0, 1, -1, 127, 128, -32, -33, -128, -129, 255, 256, 65535, 65536, -32769, 2^32, -2^31 - 1, 2^53, -2^62"
+FRACTIONS = "0.1, -1.5, 1e300, 1e-40, 5e-324, 2^-149, 16777217.5, 1/0, -1/0"
+LIBRARIES = [
+    f"return cmsgpack.pack({NUMBERS}, {FRACTIONS}, 2^64, true, false, nil)",
+    f"local all = {{cmsgpack.unpack(cmsgpack.pack({NUMBERS}, {FRACTIONS}))}} return table.concat(all, ' ')",
+    "return cmsgpack.pack('', ('x'):rep(31), ('x'):rep(32), ('x'):rep(256), ('x'):rep(65536))",
+    "return cmsgpack.pack({}, {a = {1, 2}}, {[2] = 1})",
+    "local all = {} for n = 1, 20 do all[n] = n end return cmsgpack.unpack(cmsgpack.pack(all))",
+    "local cycle = {} cycle[1] = cycle return cmsgpack.pack(cycle)",
+    "return cjson.encode(cmsgpack.unpack(cmsgpack.pack({a = {1, {b = 'c'}, false}})))",
+    "local all = cmsgpack.pack(1, 'a', 3) return {{cmsgpack.unpack_one(all, 1)}, {cmsgpack.unpack_limit(all, 5, 1)}}",
+    "return cmsgpack.unpack('\\221\\255\\255\\255\\255')",
+    "return cmsgpack.unpack('\\193')",
+    "return struct.pack('dLc0', 1.5, 5, 'hello')",
+    "return {struct.unpack('dLc0', struct.pack('dLc0', 1700000000123, 5, 'hello'))}",
+    "return {struct.unpack('Bc0I', struct.pack('Bc0I', 2, 'id', 7))}",
+    "return struct.pack('>bhi3lxs<!4bHI2Tc2', -1, -2, -3, -4, 'text', 1, 2, 3, 4, 'abc')",
+    "return {struct.unpack('>bhi3lxs<!4bH', struct.pack('x>bhi3lxs<!4bH', -1, -2, -3, -4, 'text', 1, 2), 2)}",
+    f"return struct.pack(('f'):rep(9) .. '>' .. ('d'):rep(9), {FRACTIONS}, {FRACTIONS})",
+    f"return table.concat({{struct.unpack(('f'):rep(9), struct.pack(('f'):rep(9), {FRACTIONS}))}}, ' ')",
+    "return {struct.size('!bdh'), struct.size('bi8c3')}",
+    "return struct.unpack('i', 'abc')",
+    "return struct.pack('i99999999999', 1)",
+    "math.randomseed(10) return {tostring(math.random()), math.random(1000), math.random(-5, 5000)}",
+    "math.randomseed(-123456789) return {math.random(1e9), math.random(1e9), math.random(1e9)}",
+    "return math.random(0)",
+    "return {bit.band(1), bit.bor(2), bit.band(7, 6, 12), bit.bnot(0), bit.tobit(2^32 + 1.5), bit.arshift(-8, 1)}",
+    "return {bit.tohex(255, 2), bit.tohex(-1, -4), bit.rol(1, 33), bit.bswap(1), bit.tobit(1/0)}",
+    "redis.call('HSET', 'h', 'f', 'v') redis.setresp(3) return redis.call('HGETALL', 'h')",
+    "redis.call('SADD', 's', 'm') redis.setresp(3) return redis.call('SMEMBERS', 's')",
+    "redis.call('ZADD', 'z', 1.5, 'm') redis.setresp(3) return redis.call('ZRANGE', 'z', 0, -1, 'WITHSCORES')",
+    "redis.setresp(3) return {true, false, type(redis.call('GET', 'missing'))}",
+    "return {true, false, {double = 3.5}, {map = {a = 1}}, {set = {a = true}}, {big_number = '12'}}",
+    "redis.setresp(4)",
+    "return {pcall(redis.call, 'INCRBY', 'h', 1)}",
+    "return redis.pcall()",
+    "return redis.call('SET', 'k', {})",
+    "return redis.sha1hex()",
+    "return {redis.call('PUBLISH', 'news', 1), #_G.KEYS}",
+    "local a = 1\nerror('no')",
+    "#!lua flags=no-writes\nreturn redis.call('SET', 'k', 1)",
+    "#!lua flags=other\nreturn 1",
+    "#!python\nreturn 1",
+]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_the_libraries_of_scripts(connect: Connect, protocol: int) -> None:
+    check(Episode([Step([b"EVAL", body.encode(), b"0"]) for body in LIBRARIES], protocol, 1), connect)
 
 
 def evaluated(command: list[bytes]) -> list[bytes]:

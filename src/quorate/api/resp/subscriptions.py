@@ -21,6 +21,7 @@ from quorate.data.glob import Token, compile_glob, literal_prefix, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
+    from quorate.api.resp.listener import RespListener
 
 CHANNEL: Final = 0
 PATTERN: Final = 1
@@ -149,6 +150,12 @@ class Subscriptions:
                 received += self._push(PATTERN, pattern, [pattern, channel, message])
         return received
 
+    def count(self, channel: bytes, sharded: bool) -> int:
+        """How many subscribers on this node would receive a message."""
+        count = len(self.subscribers[SHARDED if sharded else CHANNEL].get(channel, ()))
+        patterns = [] if sharded else [pattern for pattern, glob in self._globs.items() if matches(glob, channel)]
+        return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
+
     def _push(self, kind: int, name: bytes, parts: list[bytes]) -> int:
         subscribers = self.subscribers[kind].get(name)
         if subscribers is None:
@@ -156,6 +163,12 @@ class Subscriptions:
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGES[kind], *parts)])
         pushed = replies.push(encoded)
         return sum([one.push(pushed if one.connection.resp3 else encoded) for one in list(subscribers)])
+
+
+def publish(server: RespListener, channel: bytes, message: bytes, sharded: bool) -> int:
+    """Send a message to the subscribers on all nodes. Returns the number of those on this node."""
+    server.store.publish(channel, message, sharded)
+    return server.subscriptions.deliver(channel, message, sharded)
 
 
 def _held_bytes(name: bytes) -> int:

@@ -20,6 +20,14 @@ from quorate.data.transactions.workspace import Workspace
 
 async def commit(session: Session, attempts: Attempts, workspace: Workspace) -> PutResult | CommitResult:
     """If the result is not `done`, nothing was written."""
+    result = await _write(session, attempts, workspace)
+    if result.done:
+        for effect in workspace.after_commit:
+            effect()
+    return result
+
+
+async def _write(session: Session, attempts: Attempts, workspace: Workspace) -> PutResult | CommitResult:
     writes, reads = workspace.writes(), workspace.versions()
     if attempts.transactions is None:
         return await _one_by_one(session, writes) if writes else CommitResult(True)

@@ -64,6 +64,8 @@ class Workspace:
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
         """The same for listings."""
+        self.after_commit: list[Callable[[], object]] = []
+        """Effects outside the store, such as messages. They are called only if this attempt commits."""
         self._store = store
         self._listings = listings
         self._now_ms = now_ms
@@ -111,9 +113,11 @@ class Workspace:
         """Undo the writes of the block if it raises."""
         before: dict[Key, Draft] = {}
         self._savepoints.append(before)
+        effects = len(self.after_commit)
         try:
             yield
         except Exception:
+            del self.after_commit[effects:]
             self._drafts.update(before)
             for draft in before.values():
                 if draft.cell_list is not None:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import threading
+import time
 from typing import Any
 
 import pytest
 
+from quorate.api.resp.scripting.sandbox import LuaSandbox
+from quorate.api.resp.scripting.scripts import Invocation
 from quorate.core import limits
 from quorate.core.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
@@ -188,6 +192,13 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         ("return string.find(('a'):rep(1e6), ('a'):rep(5e5) .. 'b', 1, true)", "this search could take too long"),
         ("return string.gsub(('a'):rep(1e6), ('a'):rep(900) .. 'b', '')", "this search could take too long"),
         ("return string.find(('('):rep(1e6), '%b()')", "this pattern could take too long"),
+        ("return string.rep('', 2e9):match('x')", ""),
+        ("table.insert({}, -2e9, 1)", "position out of bounds"),
+        ("return string.gsub(('a'):rep(1e5), '()', ('%1'):rep(1e5))", "this replacement could take too long"),
+        ("return string.find(('a'):rep(1e5), '[' .. ('x'):rep(2e5) .. ']')", "this search could take too long"),
+        pytest.param("return " + "ARGV or " * 50_000 + "1", "a script has at most", id="long chain"),
+        ("_G.x = 1", "Attempt to modify a readonly table"),
+        ("rawset(_G, 'x', 1)", "Attempt to modify a readonly table"),
         ("return string.rep('x', 1e9)", "at most 1 MiB"),
         ("\x1bLua", "a script is text, not compiled Lua"),
         ("return", ""),
@@ -209,6 +220,62 @@ def test_usual_patterns_work_on_long_strings() -> None:
     assert evaluate("return ARGV[1]:match('^%s*(.-)%s*$')", 0, "  a b  ") == b"a b"
     assert evaluate("return {ARGV[1]:match('(%w+)=(%w+)')}", 0, "," * 2_000 + "key=value") == [b"key", b"value"]
     assert evaluate("return ARGV[1]:find('needle', 1, true)", 0, "x" * 1_000_000 + "needle") == 1_000_001
+
+
+def test_other_threads_do_not_use_up_the_time_of_a_script() -> None:
+    sandbox = LuaSandbox()
+    script = sandbox.compile(b"redis.call('wait') for place = 1, 1000 do end return 1")
+
+    def work() -> None:
+        while time.thread_time() < 2 * (limits.SCRIPT_TIME_MS_MAX + limits.SCRIPT_COMMANDS_MS_MAX) / 1000:
+            hashlib.sha1(bytes(1 << 20))
+
+    def call(arguments: list[bytes], resp3: bool) -> bytes:
+        thread = threading.Thread(target=work)
+        thread.start()
+        thread.join()
+        return b"+OK\r\n"
+
+    assert sandbox.run(script, Invocation([], [], False, 0), call) == (True, b":1\r\n", 0)
+
+
+def test_random_numbers_differ_between_calls_but_not_between_the_runs_of_one() -> None:
+    client = Clients().client()
+    undeclared = "local name = 'k' .. math.random(2^30) redis.call('SET', name, 1) return name"
+    names = {client.call("EVAL", undeclared, 0) for _ in range(5)}
+    assert len(names) > 1 and set(client.call("KEYS", "*")) == names
+
+
+PUBLISH = "local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) redis.call('INCR', 'other') return n"
+
+
+def test_a_script_publishes_once_however_often_it_runs() -> None:
+    clients = Clients(3)
+    subscriber = clients.client(2)
+    subscriber.call("SUBSCRIBE", "news")
+    everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(3)]
+    for client in everyone:
+        client.send(("EVAL", PUBLISH, 0))
+    assert sorted(int(message) for _, _, message in subscriber.replies(5_000)) == list(range(1, 10))
+    assert clients.client(2).call("EVAL", "return redis.call('PUBLISH', 'news', 1)", 0) == 1
+
+
+def test_a_script_that_does_not_commit_publishes_nothing() -> None:
+    clients = Clients(3)
+    subscriber, client = clients.client(), clients.client()
+    subscriber.call("SUBSCRIBE", "news")
+    assert "too long" in client.call("EVAL", "redis.call('PUBLISH', 'news', 0) while true do end", 0)
+    assert "read-only" in client.call("EVAL_RO", "redis.call('PUBLISH', 'news', 0)", 0)
+    client.call("WATCH", "watched")
+    clients.client(2).call("SET", "watched", 1)
+    batch = (("MULTI",), ("EVAL", PUBLISH, 0), ("EVAL", PUBLISH, 0), ("EXEC",))
+    assert client.together(*batch)[-1] is None
+    assert subscriber.replies() == []
+    assert client.together(*batch)[-1] == [1, 2]
+    assert [message for _, _, message in subscriber.replies()] == [b"1", b"2"]
+    clients.servers[1].logins.renew({"shop": user(write=("carts",))})
+    client.call("AUTH", "shop", PASSWORD)
+    assert client.call("EVAL", "redis.call('PUBLISH', 'news', 0)", 0).startswith("NOPERM")
 
 
 def test_time_and_json() -> None:

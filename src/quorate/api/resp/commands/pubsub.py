@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
-from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
+from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, publish, readable
 from quorate.core.errors import CallerError
 from quorate.data.glob import compile_glob, matches
 
@@ -30,9 +30,7 @@ _PATTERN_BYTES_MAX: Final = 1024
 def _publish(sharded: bool, connection: RespConnection, arguments: list[bytes]) -> None:
     _, channel, message = arguments
     check_channel(channel)
-    server = connection.server
-    server.store.publish(channel, message, sharded)
-    connection.reply(replies.integer(server.subscriptions.deliver(channel, message, sharded)))
+    connection.reply(replies.integer(publish(connection.server, channel, message, sharded)))
 
 
 def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:

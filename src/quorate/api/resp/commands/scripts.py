@@ -7,14 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.api.arguments import integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
-from quorate.api.resp.scripting.calls import call_command
-from quorate.api.resp.scripting.scripts import CHANNEL
+from quorate.api.resp.options import integer_amount
+from quorate.api.resp.scripting.calls import ScriptCalls
+from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, flags_of
 from quorate.core.errors import CallerError
-from quorate.core.limits import COMMAND_ARGUMENTS_MAX
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.runner import INTERLEAVED, atomically
 
@@ -30,7 +29,9 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         scripts = call.connection.server.scripts
-        count = integer(arguments[2], "the number of keys", 0, COMMAND_ARGUMENTS_MAX)
+        count = integer_amount(arguments[2])
+        if count < 0:
+            raise CallerError("Number of keys can't be negative")
         if count > len(arguments) - 3:
             raise CallerError("Number of keys can't be greater than number of args")
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
@@ -40,12 +41,11 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
         source = scripts.body_of(digest) if by_digest else arguments[1]
         if source is None:
             return _MISSING
-        null = replies.null(call.resp3)
+        invocation = Invocation(names, others, call.resp3, call.database.random())
+        only_reads = read_only or b"no-writes" in flags_of(source)
 
         async def body(call: Call) -> bytes:
-            inside = call.fork()
-            inside.resp3 = False
-            return scripts.run(digest, source, names, others, lambda one: call_command(inside, one, read_only), null)
+            return scripts.run(digest, source, invocation, ScriptCalls(call.fork(), only_reads).reply_to)
 
         return await atomically(call, keys, body)
 

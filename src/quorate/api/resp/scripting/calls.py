@@ -2,50 +2,75 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
+from quorate.api.resp.subscriptions import check_channel, publish
 from quorate.core import steps
 from quorate.core.errors import CallerError
-from quorate.core.limits import ISOLATED_KEYS_MAX
+from quorate.core.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
 
 _AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
+_PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 
 
-def call_command(call: Call, arguments: list[bytes], read_only: bool) -> bytes:
-    """The reply in RESP2, which the sandbox converts to Lua values."""
-    try:
-        return _call(call, arguments, read_only)
-    except CallerError as error:
-        return replies.caller_error(error)
+class ScriptCalls:
+    """The commands of one run of a script."""
 
+    def __init__(self, call: Call, read_only: bool) -> None:
+        self._call = call
+        self._read_only = read_only
+        self._published_bytes = 0
 
-def _call(call: Call, arguments: list[bytes], read_only: bool) -> bytes:
-    assert call.workspace is not None, "a script is a transaction"
-    name = arguments[0].upper()
-    command = call.connection.server.commands.find(name)
-    if command is None:
-        return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
-    if not command.arguments_min <= len(arguments) <= command.arguments_max:
-        return replies.error("ERR", "Wrong number of args calling Redis command from script")
-    denied = call.connection.denial(command, arguments, call.account)  # Before any key is read or listed.
-    if denied:
-        return denied
-    if name in _WITHOUT_KEYS:
-        return _without_keys(call, name, arguments)
-    if name == b"KEYS":
-        return _keys(call, arguments[1])
-    if "noscript" in command.flags:
-        return replies.error("ERR", "This Redis command is not allowed from script")
-    if read_only and "write" in command.flags:
-        return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
-    if command.first_key and call.workspace.lacks([call.key(key) for key in command.keys(arguments)]):
-        return _AGAIN
-    return steps.immediately(execute(call, command, arguments))
+    def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
+        """The reply, which the sandbox converts to Lua values."""
+        self._call.resp3 = resp3
+        try:
+            return self._run(arguments)
+        except CallerError as error:
+            return replies.caller_error(error)
+
+    def _run(self, arguments: list[bytes]) -> bytes:
+        call = self._call
+        assert call.workspace is not None, "a script is a transaction"
+        name = arguments[0].upper()
+        command = call.connection.server.commands.find(name)
+        if command is None:
+            return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
+        if not command.arguments_min <= len(arguments) <= command.arguments_max:
+            return replies.error("ERR", "Wrong number of args calling Redis command from script")
+        denied = call.connection.denial(command, arguments, call.account)  # Before any key is read or listed.
+        if denied:
+            return denied
+        if name in _WITHOUT_KEYS:
+            return _without_keys(call, name, arguments)
+        if name == b"KEYS":
+            return _keys(call, arguments[1])
+        if "noscript" in command.flags:
+            return replies.error("ERR", "This Redis command is not allowed from script")
+        if self._read_only and ("write" in command.flags or name in _PUBLISHING):
+            return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
+        if name in _PUBLISHING:
+            return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
+        if command.first_key and call.workspace.lacks([call.key(key) for key in command.keys(arguments)]):
+            return _AGAIN
+        return steps.immediately(execute(call, command, arguments))
+
+    def _publish(self, channel: bytes, message: bytes, sharded: bool) -> bytes:
+        """The message is sent only if this run commits. The reply counts the present subscribers."""
+        server, workspace = self._call.connection.server, self._call.workspace
+        assert workspace is not None
+        check_channel(channel)
+        self._published_bytes += len(channel) + len(message)
+        if self._published_bytes > SCRIPT_DATA_BYTES_MAX:
+            raise CallerError(f"a script publishes at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
+        workspace.after_commit.append(partial(publish, server, channel, message, sharded))
+        return replies.integer(server.subscriptions.count(channel, sharded))
 
 
 def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:

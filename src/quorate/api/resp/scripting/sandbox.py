@@ -1,6 +1,6 @@
 """Runs Lua scripts within bounds.
 
-`sandbox.lua` is what scripts see of the world. This module owns the Lua state, which is thrown away when a script has
+The Lua files are what scripts see of the world. This module owns the Lua state, which is thrown away when a script has
 used up its time or much memory, so that the next one starts afresh.
 
 Lua ends the whole process if it has no memory for what Python gives to it. So the state may have twice as much memory
@@ -16,13 +16,17 @@ from __future__ import annotations
 
 import gc
 import hashlib
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
+from time import thread_time
 from typing import Any, Final
 
 from lupa import lua51
 
 from quorate.api.resp import replies
+from quorate.api.resp.scripting.scripts import Invocation
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
     KIB,
@@ -35,9 +39,12 @@ from quorate.core.limits import (
     SCRIPTS_BYTES_MAX,
 )
 
-Call = Callable[[list[bytes]], bytes]
-"""Executes a command, and gives its reply."""
-_SOURCE: Final = Path(__file__).with_name("sandbox.lua")
+Call = Callable[[list[bytes], bool], bytes]
+"""Executes a command, and gives its reply: in RESP3 if the second argument is true."""
+_FILES: Final = ("bounds", "bytes", "cjson", "cmsgpack", "random", "replies", "struct")
+_BRANCHES: Final = re.compile(rb"\b(?:and|or|elseif|break)\b")
+_BRANCHES_MAX: Final = 8_000
+"""Lua compiles a chain of these in quadratic time."""
 _TOO_LONG: Final = b"the script has run for too long"
 _MASK: Final = (1 << 32) - 1
 
@@ -58,16 +65,21 @@ class LuaSandbox:
         )
         self._call: Call = _no_command
         self.spent = False
-        prepare = self._runtime.execute(b"return loadstring(..., '@sandbox')", _SOURCE.read_bytes())
-        called = self._runtime.table_from({b"call": self._on_call, b"sha1": _sha1, b"bits": _bits})
-        self._compile, self._run = prepare(
-            called,
+        self._own_end = self._whole_end = 0.0
+        """When the script has to end, without the time of its commands and with it, in this thread's processor time."""
+        called = {b"call": self._on_call, b"sha1": _sha1, b"bits": _bits, b"seconds_left": self._seconds_left}
+        self._compile, self._run = self._load("sandbox")(
+            self._runtime.table_from(called),
+            self._runtime.table_from({name.encode(): self._load(name) for name in _FILES}),
             _TOO_LONG,
             SCRIPT_INSTRUCTIONS_MAX,
             SCRIPT_TIME_MS_MAX / 1000,
-            SCRIPT_COMMANDS_MS_MAX / 1000,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
         )
+
+    def _load(self, name: str) -> Any:
+        source = Path(__file__).with_name(f"{name}.lua").read_bytes()
+        return self._runtime.execute(b"return assert(loadstring(...))", source, b"@" + name.encode())
 
     def compile(self, body: bytes) -> Any:
         """The script as a function of Lua's. Raises `CallerError`."""
@@ -75,11 +87,10 @@ class LuaSandbox:
             raise CallerError(f"a script has at most {SCRIPTS_BYTES_MAX // MIB} MiB")
         if body.startswith(b"\x1b"):
             raise CallerError("a script is text, not compiled Lua")
+        if len(body) > _BRANCHES_MAX and next(islice(_BRANCHES.finditer(body), _BRANCHES_MAX, None), None):
+            raise CallerError(f"a script has at most {_BRANCHES_MAX} of the words and, or, elseif and break")
         if body.startswith(b"#!"):  # The line counts in error messages.
-            first, _, rest = body.partition(b"\n")
-            if not first.startswith(b"#!lua"):
-                raise CallerError("scripts are in Lua: the first line may be #!lua")
-            body = b"\n" + rest
+            body = b"\n" + body.partition(b"\n")[2]
         try:
             function, problem = self._compile(body)
         except lua51.LuaError:
@@ -89,20 +100,22 @@ class LuaSandbox:
             raise CallerError(f"Error compiling script (new function): {problem.decode(errors='replace')}")
         return function
 
-    def run(
-        self, function: Any, keys: Sequence[bytes], arguments: Sequence[bytes], call: Call, null: bytes
-    ) -> tuple[bool, bytes]:
-        """Whether the script came to its end, and then its reply, or else what went wrong."""
+    def run(self, function: Any, invocation: Invocation, call: Call) -> tuple[bool, bytes, int]:
+        """(True, the reply, 0) if the script came to its end, or else (False, the error, its line or 0)."""
+        keys, arguments, resp3, random = invocation
         if sum(map(len, keys)) + sum(map(len, arguments)) > SCRIPT_DATA_BYTES_MAX:
-            return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB)
+            return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB), 0
         table = self._runtime.table_from
         self._call = call
         collects = gc.isenabled()
         gc.disable()  # A collection of the whole heap would count against the script's time limit.
         try:
-            done, reply = self._run(function, table(keys), table(arguments), null)
+            tables = table(keys), table(arguments)
+            self._own_end = thread_time() + SCRIPT_TIME_MS_MAX / 1000
+            self._whole_end = self._own_end + SCRIPT_COMMANDS_MS_MAX / 1000
+            done, reply, line = self._run(function, *tables, resp3, int(random * (1 << 48)))
         except lua51.LuaError as error:
-            self.spent = True
+            self.spent, line = True, 0
             done, reply = False, b"ERR " + (_TOO_LONG if _TOO_LONG.decode() in str(error) else b"not enough memory")
         finally:
             self._call = _no_command
@@ -110,20 +123,26 @@ class LuaSandbox:
                 gc.enable()
         if self._runtime.get_memory_used() > SCRIPT_MEMORY_BYTES_MAX // 2:
             self.spent = True
-        return done, reply
+        return done, reply, line
 
-    def _on_call(self, arguments: Any, count: int) -> bytes:
+    def _seconds_left(self) -> float:
+        return min(self._own_end, self._whole_end) - thread_time()
+
+    def _on_call(self, arguments: Any, count: int, resp3: bool) -> bytes:
         """`redis.call`. No exception may get into Lua."""
+        began = thread_time()
         try:
-            reply = self._call([arguments[place] for place in range(1, count + 1)])
+            reply = self._call([arguments[place] for place in range(1, count + 1)], resp3)
             if len(reply) > SCRIPT_DATA_BYTES_MAX:
                 return replies.error("ERR", f"a script gets replies of at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
             return reply
         except Exception as error:
             return replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
+        finally:
+            self._own_end += thread_time() - began
 
 
-def _no_command(arguments: list[bytes]) -> bytes:
+def _no_command(arguments: list[bytes], resp3: bool) -> bytes:
     return replies.error("ERR", "no script is running")
 
 
@@ -135,7 +154,7 @@ def _sha1(text: bytes) -> bytes:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
-def _bits(name: bytes, left: bytes, right: bytes) -> bytes:
+def _bits(name: bytes, left: float, right: float) -> int:
     """An operation of Lua's library `bit`: on 32 bits, with a sign in the result."""
     one, other = int(left) & _MASK, int(right) & _MASK
     by = other & 31
@@ -161,4 +180,4 @@ def _bits(name: bytes, left: bytes, right: bytes) -> bytes:
         case b"bswap":
             one = int.from_bytes(one.to_bytes(4, "little"), "big")
     one &= _MASK
-    return b"%d" % (one - ((one & 1 << 31) << 1))
+    return one - ((one & 1 << 31) << 1)

@@ -10,8 +10,8 @@ through another.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.core import limits
@@ -22,6 +22,39 @@ if TYPE_CHECKING:
 
 CHANNEL: Final = b"\0script"
 """On which nodes pass scripts on. A client that publishes there loads a script."""
+_FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+_FIRST_LINE_BYTES_MAX: Final = 1024
+
+
+class Invocation(NamedTuple):
+    """What a script gets from its caller."""
+
+    keys: Sequence[bytes]
+    arguments: Sequence[bytes]
+    resp3: bool
+    random: float
+    """From 0 to 1: the start of `math.random`. A script that runs again gets the same, and so picks the same keys."""
+
+
+def flags_of(body: bytes) -> list[bytes]:
+    """The flags in a first line such as `#!lua flags=no-writes`. Raises `CallerError`."""
+    if not body.startswith(b"#!"):
+        return []
+    end = body.find(b"\n", 0, _FIRST_LINE_BYTES_MAX)
+    if end < 0:
+        raise CallerError("Invalid script shebang")
+    engine, *options = body[:end].split()
+    if engine != b"#!lua":
+        raise CallerError(f"Unexpected engine in script shebang: {replies.shown(engine)}")
+    flags = []
+    for option in options:
+        if not option.startswith(b"flags="):
+            raise CallerError(f"Unknown lua shebang option: {replies.shown(option)}")
+        flags += [flag for flag in option.removeprefix(b"flags=").split(b",") if flag]
+    for flag in flags:
+        if flag not in _FLAGS:
+            raise CallerError(f"Unexpected flag in script shebang: {replies.shown(flag)}")
+    return flags
 
 
 class Scripts:
@@ -46,6 +79,7 @@ class Scripts:
         digest = hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
         new = digest not in self._bodies
         if new:
+            flags_of(body)
             self._compiled(digest, body)
             self._bodies[digest] = body
             self._bytes += len(body)
@@ -60,13 +94,7 @@ class Scripts:
         self._sandbox = None
 
     def run(
-        self,
-        digest: bytes,
-        body: bytes,
-        keys: list[bytes],
-        arguments: list[bytes],
-        call: Callable[[list[bytes]], bytes],
-        null: bytes,
+        self, digest: bytes, body: bytes, invocation: Invocation, call: Callable[[list[bytes], bool], bytes]
     ) -> bytes:
         """The reply of a script whose commands go to `call`.
 
@@ -79,11 +107,11 @@ class Scripts:
         function = self._compiled(digest, body)
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
-        done, reply = sandbox.run(function, keys, arguments, call, null)
+        done, reply, line = sandbox.run(function, invocation, call)
         if done:
             return reply
         code, _, message = reply.decode(errors="replace").partition(" ")
-        message = f"{message} script: {digest.decode()}, on @user_script."
+        message = f"{message} script: {digest.decode()}, on @user_script{f':{line}' if line > 0 else ''}."
         if reply in sandbox.STOPPED:
             raise CallerError(message)
         return replies.error(code, message)

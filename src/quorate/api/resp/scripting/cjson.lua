@@ -1,0 +1,157 @@
+-- JSON, with the functions and errors of Redis's library cjson.
+
+local error, type, tostring, tonumber, next, floor, huge = error, type, tostring, tonumber, next, math.floor, math.huge
+local find, match, gsub, sub = string.find, string.match, string.gsub, string.sub
+local byte, char, format, concat = string.byte, string.char, string.format, table.concat
+
+local DEPTH_MAX = 100
+local null = newproxy(false)
+
+local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n",
+  ["\r"] = "\\r", ["\t"] = "\\t" }
+local UNESCAPED = { ['"'] = '"', ["\\"] = "\\", ["/"] = "/", b = "\b", f = "\f", n = "\n", r = "\r", t = "\t" }
+
+local function escaped(letter)
+  return ESCAPES[letter] or format("\\u%04x", byte(letter))
+end
+
+local function json_text(text)
+  return '"' .. gsub(text, '[%c"\\/\127]', escaped) .. '"'
+end
+
+local function length_of(list)
+  local greatest, count = 0, 0
+  for key in next, list do
+    if type(key) ~= "number" or key < 1 or floor(key) ~= key then return nil end
+    greatest, count = key > greatest and key or greatest, count + 1
+  end
+  if greatest > 10 and greatest > 2 * count then error("Cannot serialise table: excessively sparse array", 0) end
+  return greatest > 0 and greatest or nil
+end
+
+local function to_json(value, parts, depth)
+  local kind = type(value)
+  if kind == "string" then
+    parts[#parts + 1] = json_text(value)
+  elseif kind == "number" then
+    if value ~= value or value == huge or value == -huge then
+      error("Cannot serialise number: must not be NaN or Inf", 0)
+    end
+    parts[#parts + 1] = format("%.14g", value)
+  elseif kind == "boolean" then
+    parts[#parts + 1] = tostring(value)
+  elseif value == nil or value == null then
+    parts[#parts + 1] = "null"
+  elseif kind ~= "table" then
+    error("Cannot serialise " .. kind .. ": type not supported", 0)
+  elseif depth > DEPTH_MAX then
+    error("Cannot serialise, excessive depth", 0)
+  else
+    local length = length_of(value)
+    parts[#parts + 1] = length and "[" or "{"
+    if length then
+      for place = 1, length do
+        if place > 1 then parts[#parts + 1] = "," end
+        to_json(value[place], parts, depth + 1)
+      end
+    else
+      local first = true
+      for key, item in next, value do
+        if type(key) ~= "string" and type(key) ~= "number" then
+          error("Cannot serialise table: table key must be a number or string", 0)
+        end
+        parts[#parts + 1] = (first and "" or ",") .. json_text(tostring(key)) .. ":"
+        to_json(item, parts, depth + 1)
+        first = false
+      end
+    end
+    parts[#parts + 1] = length and "]" or "}"
+  end
+end
+
+local function utf8(code)
+  if code < 128 then return char(code) end
+  if code < 2048 then return char(192 + floor(code / 64), 128 + code % 64) end
+  if code < 65536 then return char(224 + floor(code / 4096), 128 + floor(code / 64) % 64, 128 + code % 64) end
+  return char(240 + floor(code / 262144), 128 + floor(code / 4096) % 64, 128 + floor(code / 64) % 64, 128 + code % 64)
+end
+
+local function bad_json(at)
+  error("Expected value but found invalid token at character " .. at, 0)
+end
+
+local function text_at(text, at)
+  local parts = {}
+  while true do
+    local stop = find(text, '[%c"\\]', at) or bad_json(at)
+    parts[#parts + 1] = sub(text, at, stop - 1)
+    local letter = sub(text, stop, stop)
+    if letter == '"' then return concat(parts), stop + 1 end
+    if letter ~= "\\" then bad_json(stop) end
+    letter = sub(text, stop + 1, stop + 1)
+    at = stop + 2
+    if letter == "u" then
+      local code = tonumber(match(text, "^%x%x%x%x", at) or bad_json(at), 16)
+      at = at + 4
+      local low = code >= 55296 and code < 56320 and match(text, "^\\u([dD][c-fC-F]%x%x)", at)
+      if low then
+        code, at = 65536 + (code - 55296) * 1024 + tonumber(low, 16) - 56320, at + 6
+      end
+      parts[#parts + 1] = utf8(code)
+    else
+      parts[#parts + 1] = UNESCAPED[letter] or bad_json(stop)
+    end
+  end
+end
+
+local WORDS = { ["true"] = true, ["false"] = false, null = null }
+
+local function json_at(text, at, depth)
+  if depth > 1000 then error("Found too many nested data structures", 0) end
+  at = find(text, "[^ \t\r\n]", at) or bad_json(at)
+  local letter = sub(text, at, at)
+  if letter == '"' then return text_at(text, at + 1) end
+  if letter ~= "{" and letter ~= "[" then
+    local word = match(text, "^%a+", at)
+    if word and WORDS[word] ~= nil then return WORDS[word], at + #word end
+    word = match(text, "^%-?[%d][%d%.eE%+%-]*", at)
+    return tonumber(word) or bad_json(at), at + #word
+  end
+  local found, ending, count = {}, letter == "{" and "}" or "]", 0
+  at = find(text, "[^ \t\r\n]", at + 1) or bad_json(at)
+  if sub(text, at, at) == ending then return found, at + 1 end
+  while true do
+    local key = count + 1
+    if ending == "}" then
+      at = find(text, "[^ \t\r\n]", at) or bad_json(at)
+      if sub(text, at, at) ~= '"' then bad_json(at) end
+      key, at = text_at(text, at + 1)
+      at = find(text, "[^ \t\r\n]", at) or bad_json(at)
+      if sub(text, at, at) ~= ":" then bad_json(at) end
+      at = at + 1
+    end
+    found[key], at = json_at(text, at, depth + 1)
+    count = count + 1
+    at = find(text, "[^ \t\r\n]", at) or bad_json(at)
+    letter = sub(text, at, at)
+    if letter == ending then return found, at + 1 end
+    if letter ~= "," then bad_json(at) end
+    at = at + 1
+  end
+end
+
+return {
+  null = null,
+  encode = function(value)
+    local parts = {}
+    to_json(value, parts, 0)
+    return concat(parts)
+  end,
+  decode = function(text)
+    if type(text) == "number" then text = tostring(text) end
+    if type(text) ~= "string" then error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2) end
+    local value, at = json_at(text, 1, 0)
+    if find(text, "[^ \t\r\n]", at) then bad_json(at) end
+    return value
+  end,
+}
