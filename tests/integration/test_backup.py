@@ -66,7 +66,9 @@ def test_everything_comes_back_in_a_cluster_of_another_size(
     cluster = make_cluster(3)
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww", "ttl=9000").returncode == 0
     assert cluster.cli("bucket", "set", "wide", "n=3", "r=1", "w=3", "ttl=60").returncode == 0
+    password = json.loads(cluster.cli("user", "set", "shop", "--write", "b", "--json").stdout)["password"]
     with Link(cluster.address()) as link:
+        users = link.document("KV.USERS")
         fill(link)
         cluster.node(3).kill()
         link.command("KV.PUT", "late:k", "kept as a hint where n3 is a replica")
@@ -85,15 +87,19 @@ def test_everything_comes_back_in_a_cluster_of_another_size(
         other = make_cluster(nodes)
         done = other.cli("restore", str(tmp_path / folder), "--json")
         assert done.returncode == 0, done.stderr.decode()
-        assert json.loads(done.stdout)["keys"] == len(NAMES)
+        assert json.loads(done.stdout)["keys"] == len(NAMES) - 1, "one is deleted"
+        with Link(other.address()) as link:
+            assert link.document("KV.USERS") == users
+            assert link.command("AUTH", "shop", password)
         assert state(other) == before
         assert json.loads(other.cli("bucket", "show", "lww", "--json").stdout)["ttl"] == 9000
         wide = json.loads(other.cli("bucket", "show", "wide", "--json").stdout)
         assert (wide["ttl"], wide["w"]) == (60, min(nodes, 3))
         assert (b"n=3 needs 3 nodes" in done.stderr) == (nodes < 3)
         assert other.cli("restore", str(tmp_path / folder)).returncode == 1, "it holds data"
+        assert other.cli("user", "delete", "shop").returncode == 0
         again = other.cli("restore", str(tmp_path / folder), "--merge")
-        assert again.returncode == 0 and b"has no users" in again.stdout and b"`quorate user set`" in again.stdout
+        assert again.returncode == 0 and b"has no users" in again.stdout and b"added users" not in again.stdout
         assert state(other) == before
         other.close()
 
@@ -113,7 +119,7 @@ def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> Non
         assert done.returncode == 1 and b"--as NAME" in done.stderr
         named = ["--id", first["id"], "--bucket", "b", "--as", "before"]
         done = cluster.cli("restore", str(folder), *named, "--json")
-        assert done.returncode == 0 and json.loads(done.stdout)["keys"] == KEYS + 6, done.stderr.decode()
+        assert done.returncode == 0 and json.loads(done.stdout)["keys"] == KEYS + 5, done.stderr.decode()
         assert [link.command("GET", f"{bucket}:k1") for bucket in ("b", "before")] == [b"changed", b"v1"]
         link.command("KV.PUT", "before:k1", "changed, too")
         assert link.command("GET", "before:k1") == b"changed, too"
@@ -135,7 +141,7 @@ def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> Non
     done = other.cli("restore", str(folder))
     assert done.returncode == 1 and b"--merge" in done.stderr
     done = other.cli("restore", str(folder), "--merge")
-    assert done.returncode == 0 and b"without the part of n2" in done.stderr
+    assert done.returncode == 0 and b"the part of n2" in done.stderr
     assert json.loads(other.cli("bucket", "show", "lww", "--json").stdout)["conflicts"] == "lww"
     assert state(other) == state(cluster)
     shutil.rmtree(folder / third["id"] / "n1")

@@ -295,6 +295,9 @@ class FakeStore:
     def restore(self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None]) -> None:
         self._answer(records, reply, lambda: Admin({"restored": len(records)}))
 
+    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        self._answer((bucket, duration_ms), reply, lambda: Admin({"held_ms": duration_ms}))
+
     def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
         reply(Admin({"state": "done" if self.repaired else "idle"}))
 

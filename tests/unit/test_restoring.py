@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import pytest
 
 from quorate.core.buckets import BucketProperties
+from quorate.core.cells import COUNTER, SET
+from quorate.core.changes import ADD, ASSIGN, Change
 from quorate.core.envelope import unpack
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import split_storage_key
@@ -15,7 +18,7 @@ from quorate.core.limits import RESTORE_BATCHES_MAX
 from quorate.core.merged_records import merged_records
 from quorate.core.ports import Space
 from quorate.core.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
-from quorate.core.store import Admin, Failure, PutResult, RestoredRecord
+from quorate.core.store import Admin, Failure, PutRequest, PutResult, RestoredRecord
 from quorate.node.healing.restoring import EPOCHS_AHEAD_MAX
 from quorate.node.storage.epochs import EPOCHS_PER_BLOCK
 from tests.unit.small_cluster import SmallCluster
@@ -99,11 +102,41 @@ def test_later_writes_and_deletes_win_over_a_second_restore() -> None:
     records = records_of(old)
     new = restored(old, records)
     put(new, b"new", 2)
-    assert restore(new, records, 3) == Admin({"restored": 1})
+    assert restore(new, records, 3) == Admin({"restored": 0, "written_since": 1})
     assert new.values(1, b"k") == [b"new"]
     new.delete(1, b"k", None)
-    assert restore(new, records) == Admin({"restored": 1})
+    assert restore(new, records) == Admin({"restored": 0, "deleted_since": 1})
     assert new.values(2, b"k") == []
+    assert restore(SmallCluster(), records_of(new)) == Admin({"restored": 0, "tombstones": 1})
+
+
+@pytest.mark.parametrize(("conflicts", "outcome"), [("siblings", "restored"), ("none", "written_since")])
+@pytest.mark.parametrize(
+    "changes", [[Change(ADD, COUNTER, n) for n in (5, 1)], [Change(ASSIGN, SET + name, b"") for name in (b"a", b"b")]]
+)
+def test_a_key_that_a_client_wrote_first_is_merged_or_reported(
+    conflicts: Any, outcome: str, changes: list[Change]
+) -> None:
+    old, new = (SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=True)) for _ in range(2))
+    begin(new, max(node.storage.epochs.reserved for node in old.nodes.values()))
+    for cluster, change in zip((old, new), changes, strict=True):
+        cluster.world.run(1_000)
+        result = cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"k", changes=(change,))))
+        assert isinstance(result, PutResult)
+    assert restore(new, records_of(old)) == Admin({"restored": 0, outcome: 1})
+
+
+@pytest.mark.parametrize("held", [b"", b"b"])
+def test_clients_cannot_write_during_a_hold(held: bytes) -> None:
+    cluster = SmallCluster()
+    for node in cluster.nodes.values():
+        cluster.call(partial(node.hold_writes, held, 1_000))
+    for refused in (cluster.put(1, b"k", b"early"), cluster.delete(2, b"k", None)):
+        assert isinstance(refused, Failure) and refused.kind == "unavailable"
+    assert isinstance(cluster.put(1, b"k", b"v", bucket=b"other"), Failure) == (not held)
+    assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
+    cluster.world.run(1_000)
+    put(cluster, b"after the hold has expired")
 
 
 def test_a_bucket_under_another_name_in_the_same_cluster() -> None:

@@ -380,7 +380,14 @@ class ClusterAdmin(Protocol):
         ...
 
     def restore(self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None]) -> None:
-        """Merge these records into those of their replicas; replies when W of them have each. May be repeated."""
+        """Merge these records into those of their replicas; replies when W of them have each. May be repeated.
+
+        The document counts the keys by their outcome (`core.restored_keys`).
+        """
+        ...
+
+    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        """Have this node refuse writes to `bucket`, or (empty) to all buckets, for this long. 0 ends that."""
         ...
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:

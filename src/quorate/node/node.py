@@ -371,8 +371,8 @@ class Node:
         self.anti_entropy = AntiEntropy(ports, fence, view, peers, load, storage, filling, plan_filling, delivers_to)
         self.exchanges = ExchangeResponder(ports, fence, view, load, rings, storage, filling, plan_filling, delivers_to)
         self._repair = Repair(ports, fence, view, peers, storage, self.anti_entropy)
-        restoring = Restoring(ports, fence, view, peers, load, storage, self.coordinator.far_copies)
-        self.begin_restore, self.restore = restoring.begin, restoring.take
+        restoring = Restoring(ports, fence, view, peers, load, storage, self.coordinator)
+        self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
         self.collector = TombstoneCollector(ports, fence, view, peers, load, storage, ring_service.has_guests)
         self.incarnations.on_restarted = self.collector.forget_proofs

@@ -76,9 +76,26 @@ def test_a_cluster_with_data_keeps_what_it_has_set(cluster: Cluster, capfd: pyte
     assert lines[3].endswith("quorate bucket set 'my carts' ttl=60")
 
 
-def test_a_bucket_under_another_name(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_bucket_under_another_name(cluster: Cluster) -> None:
     restore(cluster, False, b"pay", b"before")
-    restore(cluster, True, b"carts", b"plain")
     assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]})
     restore(cluster, True, b"my carts", b"before")
     assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]}), "although it is empty"
+
+
+DEFAULT_SETTINGS = [
+    BucketSettings(),
+    BucketSettings(conflicts="none", durability="fsync"),
+    BucketSettings(conflicts="lww", ttl=5, strict=True),
+]
+
+
+@pytest.mark.parametrize("before", [*DEFAULT_SETTINGS, BucketSettings(n=2, r=1)])
+@pytest.mark.parametrize("here", DEFAULT_SETTINGS)
+def test_a_bucket_keeps_what_it_inherited(cluster: Cluster, before: BucketSettings, here: BucketSettings) -> None:
+    table = BucketTable(defaults=before)
+    with ClusterLink(cluster.address, None) as link:
+        for source, empty in ((b"b", True), (b"", True), (b"", False)):
+            cluster.table = BucketTable(defaults=here)
+            restore_properties(table, source, source, empty, link, [b"b"])
+            assert cluster.table.properties(b"b") == table.properties(b"b")

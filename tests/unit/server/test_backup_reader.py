@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,8 +13,9 @@ from quorate.core.hints import Hint, hint_key, pack_hint
 from quorate.core.keyspace import storage_key
 from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling, encode_record
-from quorate.server.backups.parts import chosen_backup
+from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader
+from quorate.server.backups.verification import read_records
 from tests.unit.server.test_backup_parts import IDS, Node
 
 A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
@@ -64,6 +66,40 @@ def test_a_hint_may_be_the_only_copy(nodes: list[Node], bucket: bytes) -> None:
     if bucket:
         del expected[C]
     assert read(nodes, bucket) == (expected, 0)
+
+
+def flip(table: Path, place: float) -> None:
+    content = bytearray(table.read_bytes())
+    content[int(len(content) * place)] ^= 1
+    table.write_bytes(content)
+
+
+@pytest.mark.parametrize("before_the_backup", [True, False])
+@pytest.mark.parametrize(("places", "whole"), [((0.5,), True), ((0.2, 0.4, 0.7), True), ((0.5, 0.5), False)])
+def test_what_verifies_is_read_whole(
+    tmp_path: Path, places: tuple[float, ...], whole: bool, before_the_backup: bool
+) -> None:
+    """Each damaged table has one flipped bit. Two nodes that lack the same keys may be all that acknowledged them."""
+    rng = random.Random(1)
+    records = {storage_key(3, b"b", b"%d" % number): body(1, rng.randbytes(200)) for number in range(500)}
+    for number in range(3):
+        node = Node(tmp_path, number + 1, nodes=3)
+        for key, record in records.items():
+            store(node, key, record)
+        node.engine.purge(Space.DATA)
+        if before_the_backup and number < len(places):
+            flip(next((tmp_path / node.name).glob("rocksdb/*.sst")), places[number])
+        node.back_up(IDS[0])
+        node.engine.close()
+        if not before_the_backup and number < len(places):
+            flip(next((node.folder / IDS[0] / node.name).glob("store/*.sst")), places[number])
+    backup = chosen_backup(node.folder, None)
+    verify(backup)
+    read_records(backup)
+    assert (len(backup.problems), backup.records, backup.uncovered()) == (len(places), 500, (int(not whole), 16))
+    reader = BackupReader(backup)
+    assert dict(reader.records()) == records
+    reader.close()
 
 
 def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:

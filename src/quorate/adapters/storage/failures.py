@@ -33,6 +33,12 @@ def is_corruption(error: Exception) -> bool:
     return str(error).startswith("Corruption")
 
 
+def is_damage(error: Exception) -> bool:
+    """True if a file of the database is corrupt, cut off or missing."""
+    text = str(error)
+    return is_corruption(error) or (".sst" in text and os.strerror(errno.ENOENT) in text)
+
+
 def is_lock(error: Exception) -> bool:
     """Does RocksDB say that someone else has the database open?"""
     text = str(error)
@@ -50,12 +56,8 @@ def explain(error: Exception) -> str:
 
 def read_error(path: Path, error: Exception) -> StorageError:
     """For a failed get or scan; corruption is `DamagedRecord`, which does not mean that the disk as a whole fails."""
-    if is_corruption(error):
-        return DamagedBlock(
-            f"a stored block in {path} is damaged and counts as missing: {error}. Repair brings back what was in it; if"
-            " that keeps the node from starting, move the directory away and start the node with an empty one",
-            path,
-        )
+    if is_damage(error):
+        return DamagedBlock(f"a stored block in {path} is damaged: {error}", path)
     return StorageError(f"cannot read from {path}: {explain(error)}")
 
 

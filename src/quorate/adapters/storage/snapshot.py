@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from quorate.adapters.storage.rocksdb_options import (
     family_options,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
+from quorate.core.errors import DamagedBlock
 from quorate.core.limits import MIB
 from quorate.core.ports import Space
 
@@ -40,10 +42,15 @@ class Snapshot:
     """The store in `directory`. Raises `StorageError` if it cannot be read. Close it after use.
 
     `of_node`: it is the store of a stopped node, whose log may be torn. It is read up to the damage, as a start does.
+    `damaged`: open it even if tables are missing or cut off; reads that need them raise `DamagedBlock`.
+    `without_manifest`: go by the intact tables that are there. Only scans are right then, as levels are unknown.
     """
 
-    def __init__(self, directory: Path, of_node: bool = False) -> None:
+    def __init__(
+        self, directory: Path, of_node: bool = False, damaged: bool = False, without_manifest: bool = False
+    ) -> None:
         self._directory = directory
+        self._whole_tables: Snapshot | None = None
         try:
             self._links = tempfile.TemporaryDirectory(prefix="quorate-")
         except FileNotFoundError:  # A container may have no place for temporary files but its volume.
@@ -51,9 +58,12 @@ class Snapshot:
         cache = Cache(_CACHE_BYTES)
         options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY if of_node else STRICT_RECOVERY)
         options.set_max_open_files(_OPEN_FILES_MAX)
+        options.set_paranoid_checks(not damaged)
         families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}
         try:
             _link(directory, Path(self._links.name))
+            if without_manifest:
+                _make_manifest(Path(self._links.name))
             self._database = Rdict(self._links.name, options, families, AccessType.read_only(False))
             self._families = [self._database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         except Exception as error:
@@ -64,12 +74,31 @@ class Snapshot:
         """Pairs with start ≤ key < end, in key order. Raises `StorageError`."""
         return RocksDbScan(self._families[space], self._directory, start, end)
 
+    def get(self, space: Space, key: bytes) -> bytes | None:
+        """Raises `StorageError`."""
+        try:
+            found: bytes | None = self._families[space].get(key)
+        except Exception as error:
+            raise read_error(self._directory, error) from error
+        return found
+
+    def keys_in_whole_tables(self, space: Space, start: bytes, end: bytes) -> Iterator[bytes]:
+        """Keys that the log or an intact table has. A damaged table may have replaced or deleted them."""
+        with suppress(DamagedBlock):
+            if self._whole_tables is None:
+                self._whole_tables = Snapshot(self._directory, of_node=True, without_manifest=True)
+            for key, _ in self._whole_tables.scan(space, start, end):
+                yield key
+
     def tables(self) -> list[str]:
         """The names of its files with data; the log is not among them."""
         return sorted(Path(file["name"]).name for file in self._database.live_files())
 
     def close(self) -> None:
         """Idempotent. Scans that were not read to their end must be dropped before."""
+        if self._whole_tables is not None:
+            self._whole_tables.close()
+            self._whole_tables = None
         for family in self._families:
             family.close()
         self._families.clear()
@@ -77,11 +106,24 @@ class Snapshot:
         self._links.cleanup()
 
 
+def _make_manifest(links: Path) -> None:
+    """Have RocksDB list the intact tables. It moves the other links aside, and changes no file behind a link."""
+    for file in [*links.glob("MANIFEST-*"), *links.glob("CURRENT")]:
+        file.unlink()
+    cache = Cache(_CACHE_BYTES)
+    options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY)
+    options.set_disable_auto_compactions(True)
+    Rdict.repair(str(links), options)
+    # Families without a table are unknown by now, and a read-only database cannot add them.
+    families = dict.fromkeys(FAMILY_NAMES.values(), options)
+    Rdict(str(links), options, families).close()
+
+
 def _link(directory: Path, links: Path) -> None:
     for file in directory.iterdir():
-        if file.name == SETTINGS_NAME:
-            shutil.copyfile(file, links / file.name)
-        elif (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
+        if file.name in (SETTINGS_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
+            continue  # RocksDB or its binding would write through the link.
+        if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
             disarm(shutil.copyfile(file, links / file.name))
         else:
             (links / file.name).symlink_to(file.absolute())

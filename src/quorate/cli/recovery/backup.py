@@ -230,7 +230,7 @@ def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
     if uncovered:
         click.echo(f"Acknowledged writes may be missing in {uncovered} of {partitions} partitions.")
     elif not complete:
-        click.echo("Parts are missing. The others have every acknowledged write.")
+        click.echo("Parts are missing or damaged. The others have every acknowledged write.")
 
 
 @backup_command.command(
@@ -255,26 +255,28 @@ def _listed(folder: Path, backup_id: str) -> Backup:
 
 @backup_command.command(
     "verify",
-    short_help="Compare a backup with its checksums.",
+    short_help="Read all files and records of a backup.",
     epilog="\b\nExample:\n  quorate backup verify /backups 20261223T161500Z",
 )
 @folder_argument
 @click.argument("backup_id", metavar="[ID]", required=False)
 @json_option
 def verify_command(folder: Path, backup_id: str | None, as_json: bool) -> int:
-    """Read the backup ID in DEST, or the latest, and compare all files with their checksums.
+    """Read the backup ID in DEST, or the latest, as a restore would: all files and all records.
 
-    Exits with 0 if all parts are there and intact, 5 if the intact parts have every acknowledged write, 1 otherwise.
+    Exits with 0 if all parts are there and intact, 5 if the readable copies have every acknowledged write, else 1.
     """
     backup = chosen_backup(folder, backup_id)
     verify_with_progress(backup)
-    document = _document(backup)
+    document = {**_document(backup), "records": backup.records}
     show_document(document, as_json, _print_verified)
     return _exit_code(document["complete"], document["covered"])
 
 
 def verify_with_progress(backup: Backup) -> None:
-    """See `verify`; with a bar."""
+    """Check the files, then read the records; with a bar."""
+    from quorate.server.backups.verification import read_records  # noqa: PLC0415 - loads RocksDB
+
     done = 0
     total = sum(part.size_bytes for part in backup.parts.values())
     with progress_bar(max(1, total), time_left=True) as show_bar:
@@ -285,6 +287,9 @@ def verify_with_progress(backup: Backup) -> None:
             show_bar(done, "verifying")
 
         verify(backup, on_bytes)
+    partitions = backup.newest.cluster().ring.partitions if backup.readable else 1
+    with progress_bar(partitions, time_left=True) as show_bar:
+        read_records(backup, lambda partition: show_bar(partition, "reading records"))
 
 
 def _document(backup: Backup) -> dict[str, Any]:
@@ -294,7 +299,7 @@ def _document(backup: Backup) -> dict[str, Any]:
         "nodes": list(backup.parts),
         "missing": backup.missing,
         "problems": backup.problems,
-        "complete": bool(backup.parts) and not backup.missing,
+        "complete": bool(backup.parts) and not backup.missing and not any((backup.gaps or {}).values()),
         "covered": not uncovered,
         "partitions": partitions,
         "uncovered_partitions": uncovered,

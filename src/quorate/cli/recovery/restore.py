@@ -2,14 +2,17 @@
 
 The cluster merges these records with its own, so a restore can be repeated, and the cluster can have any size. A merge
 respects later writes and deletes: in a bucket that is in use, old values would not return, or would appear as siblings.
-So a bucket that holds data is refused without `--merge`.
+So a bucket that holds data is refused without `--merge`. Otherwise the nodes refuse clients' writes until the end.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import time
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -25,8 +28,10 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.restored_properties import restore_properties
+from quorate.cli.recovery.restored_users import restore_users
+from quorate.cli.recovery.write_hold import writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, DamagedBlock, DamagedRecord, Unavailable
+from quorate.core.errors import CallerError, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.core.limits import (
@@ -55,6 +60,10 @@ RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
 @click.option("--as", "new_name", metavar="NAME", help="Load it as bucket NAME.")
 @click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
 @click.option("--incomplete", is_flag=True, help="Load what is there, even if acknowledged writes may be missing.")
+@click.option("--hold-writes", is_flag=True, help="Refuse clients' writes until the end, even with --merge.")
+@click.option(
+    "--users/--no-users", default=None, help="Add the backup's users.  [default: if the whole cluster is empty]"
+)
 @node_options
 def restore_command(
     folder: Path,
@@ -63,18 +72,20 @@ def restore_command(
     new_name: str | None,
     merge: bool,
     incomplete: bool,
+    hold_writes: bool,
+    users: bool | None,
     node: str,
     password: str | None,
     as_json: bool,
 ) -> None:
-    """Load a backup from SRC into a running cluster of any size, with all siblings, lifetimes and bucket properties.
+    """Load a backup from SRC into a running cluster of any size, with its bucket properties and users.
 
     SRC is a folder that `quorate backup` has written to. If each node has written to its own disk, copy these folders
-    into one first.
+    into one first. Until the restore ends, the nodes refuse writes to the buckets that it loads.
 
-    With --merge, later writes and deletes stay: keys that were deleted since the backup stay deleted, unless that was
-    longer ago than `grace`. To see old values, load them under another name with --as. The
-    defaults of the cluster stay as well, and the properties of buckets for which it has set any.
+    With --merge, clients can write, and later writes and deletes win: deleted keys stay deleted, unless that was longer
+    ago than `grace`. To see old values, load them under another name with --as. The cluster keeps its defaults, and
+    the bucket properties that you have set.
     """
     if new_name is not None and bucket is None:
         raise click.UsageError("--as renames one bucket: name it with --bucket")
@@ -83,54 +94,61 @@ def restore_command(
     backup = chosen_backup(folder, backup_id)
     _check(backup, incomplete)
     began = time.monotonic()
-    empty = _begin(backup, target, node, password)
-    if not (empty or merge):
+    members = _members(backup, node, password)
+    begin = partial(_begin, backup, members, password)
+    with ExitStack() as stack:
+        empty = begin(target)
+        if hold_writes or (empty and not merge):
+            stack.enter_context(writes_held(members, password, target))
+            empty = begin(target)  # A client may have written before the hold.
+        _check_empty(empty or merge, target)
+        with ClusterLink(node, password) as link:
+            new = filter(begin, sorted(backup.buckets))
+            restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
+        added, has_users = _users(backup, empty and not source if users is None else users, node, password)
+        loader = _load(backup, source, target, node, password)
+    if source and not loader.count:
+        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
+    document = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
+    show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, _print)
+
+
+def _check_empty(empty: bool, target: bytes) -> None:
+    if not empty:
         what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
         raise CallerError(
             f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue a "
             "restore that was interrupted, or to fill in only what is missing, add --merge"
         )
-    with ClusterLink(node, password) as link:
-        restore_properties(backup.newest.cluster().buckets, source, target, empty, link)
-        has_users = bool(link.question("KV.USERS"))
-    loader = _load(backup, source, target, node, password)
-    if source and not loader.count:
-        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
-    document = {
-        "id": backup.id,
-        "keys": loader.count,
-        "damaged_copies": loader.reader.damaged,
-        "too_large": loader.too_large,
-        "has_users": has_users,
-        "seconds": round(time.monotonic() - began, 1),
-    }
-    show_document(document, as_json, _print)
+
+
+def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tuple[list[str], bool]:
+    """(the users that were added, whether the cluster has any)"""
+    with Link(node, password) as link:
+        added = restore_users(backup.users, link) if wanted else []
+        return added, bool(link.document("KV.USERS"))
 
 
 def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str | None) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
-    try:
-        loader = _Loader(BackupReader(backup, source), target, Patience())
+    with closing(BackupReader(backup, source)) as reader:
+        loader = _Loader(reader, target, Patience())
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
-            click.echo(f"{loader.count} keys were restored. To continue, run the same command with --merge", err=True)
+            advice = "To continue, run the same command with --merge --hold-writes"
+            click.echo(f"{loader.outcomes['restored']} keys were restored. {advice}", err=True)
             raise
-    except DamagedBlock as error:
-        raise DamagedRecord(
-            f"backup {backup.id} has a damaged file in {error.path}, so the restore is incomplete. Move "
-            f"{Path(error.path).parent} out of the backup, and run the same command with --merge to use the other "
-            "nodes' parts. Or choose another backup with --id"
-        ) from error
     return loader
 
 
 def _check(backup: Backup, incomplete: bool) -> None:
-    """Do without damaged parts; raises `CallerError` if the others are not enough."""
+    """Raises `CallerError` if the readable copies are not enough."""
     verify_with_progress(backup)
-    for name in backup.missing or backup.problems:
-        click.echo(f"without the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
-    if not backup.parts:
+    for name in dict.fromkeys([*backup.missing, *backup.problems]):
+        how = "using what is readable in" if name in backup.readable else "without"
+        click.echo(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
+    if not backup.readable:
         raise CallerError(f"backup {backup.id} has no usable part")
     uncovered, partitions = backup.uncovered()
     if uncovered and not incomplete:
@@ -140,13 +158,17 @@ def _check(backup: Backup, incomplete: bool) -> None:
         )
 
 
-def _begin(backup: Backup, bucket: bytes, node: str, password: str | None) -> bool:
-    """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
-    epoch = max(part.epochs for part in backup.parts.values())
+def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, Any]]:
+    """The members of the cluster. Raises `CallerError` if they cannot take this backup."""
     with Link(node, password) as link:
-        members = link.document("KV.RING")["members"]
         if backup.feature_level > FEATURE_LEVEL_MIN:
             _check_level(backup, link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
+        return list(link.document("KV.RING")["members"])
+
+
+def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
+    """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
+    epoch = max(part.epochs for part in backup.readable.values())
     empty = True
     for member in members:
         try:
@@ -173,11 +195,22 @@ class _Loader:
     def __init__(self, reader: BackupReader, target: bytes, patience: Patience) -> None:
         self.reader = reader
         self.count = 0
+        """Records that the cluster has stored."""
+        self.outcomes: Counter[str] = Counter()
+        """Of `core.restored_keys`."""
         self.too_large = 0
         self._target = target
         self._patience = patience
         self._began = time.monotonic()
         self._partition = 0
+
+    def document(self) -> dict[str, int]:
+        return {
+            "keys": self.outcomes["restored"],
+            **{name: self.outcomes[name] for name in ("tombstones", "deleted_since", "written_since")},
+            "damaged_copies": self.reader.damaged,
+            "too_large": self.too_large,
+        }
 
     async def run(self, node: str, password: str | None) -> None:
         """Raises `Unavailable` if the cluster stays away."""
@@ -186,7 +219,8 @@ class _Loader:
 
             async def work() -> None:
                 for command, bucket, count in batches:
-                    await self._patience.call(partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS))
+                    send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
+                    self.outcomes.update(json.loads(await self._patience.call(send)))
                     self.count += count
                     rate = self.count / max(0.001, time.monotonic() - self._began)
                     show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
@@ -223,9 +257,17 @@ def _command(arguments: list[bytes]) -> tuple[Command, bytes, int]:
 
 def _print(document: dict[str, Any]) -> None:
     click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+    if document["deleted_since"]:
+        click.echo(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
+    if document["written_since"]:
+        click.echo(f"{document['written_since']} keys were written after the backup, and keep their newer values")
+    if document["deleted_since"] or document["written_since"]:
+        show_line("To get their old values, restore with --bucket BUCKET --as NAME.")
     if document["damaged_copies"]:
-        click.echo(f"{document['damaged_copies']} damaged copies of records were left out")
+        click.echo(f"{document['damaged_copies']} damaged records or blocks were left out")
     if document["too_large"]:
         click.echo(f"{document['too_large']} records are too large to be restored")
-    if not document["has_users"]:
-        show_line("This cluster has no users, and backups do not contain any. Add them with `quorate user set`.")
+    if document["users"]:
+        show_line(f"added users: {', '.join(document['users'])}")
+    elif not document["has_users"]:
+        show_line("This cluster has no users. Add them with `quorate user set`.")

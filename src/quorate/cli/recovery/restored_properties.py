@@ -2,16 +2,18 @@
 
 Buckets for which this cluster has set any properties keep them. So do the defaults if the cluster holds data, as they
 also apply to buckets that the backup does not have. The command reports what differs, and how to change it.
+
+What a bucket inherited from the defaults is set for the bucket itself if it would inherit something else here.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import click
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.data.bucket import changed, property_texts
@@ -25,23 +27,46 @@ _REGIONS: Final = ("regions",)
 """The cluster may have others."""
 
 
-def restore_properties(table: BucketTable, source: bytes, target: bytes, empty: bool, link: ClusterLink) -> None:
+def restore_properties(
+    table: BucketTable, source: bytes, target: bytes, empty: bool, link: ClusterLink, new: Iterable[bytes] = ()
+) -> None:
     """Set the properties in `table`; if `source` is not empty, only those of this bucket, for bucket `target`.
 
-    `empty`: the cluster, or the bucket, holds no data. What the cluster is too small for is reported, and left out.
+    `empty`: the cluster, or the bucket, holds no data. `new`: buckets of the backup that hold no data here; it is read
+    only if the defaults differ. What the cluster is too small for is reported, and left out.
     """
+    defaults = link.question("KV.DEFAULTS")
     wanted = {DEFAULTS: table.defaults, **table.buckets}
     if source:
-        wanted = {target: table.buckets.get(source, NOTHING_SET)}
+        wanted = {target: _effective(table, source, defaults) if empty else table.settings(source)}
+    elif empty:
+        wanted[DEFAULTS] = _effective(table, DEFAULTS, defaults)
+    elif _effective(replace(table, buckets={}), b"any", defaults) != NOTHING_SET:
+        wanted.update({bucket: _effective(table, bucket, defaults) for bucket in new})
     present = link.question("KV.BUCKETS")
     if not empty:
-        present[""] = link.question("KV.DEFAULTS")
+        present[""] = defaults
     for bucket, settings in wanted.items():
         name = bucket.decode(errors="replace")
         if name in present:
             _report_kept(name, present[name], settings)
         else:
             _set(bucket, settings, not empty, link)
+
+
+def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
+    """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
+    settings, had = table.settings(bucket), table.properties(bucket)
+    names = [name for name in _OTHERS if getattr(had, name) != defaults[name]]
+    if had.serialised or defaults["conflicts"] == "none":  # Then `conflicts` decides about `strict`.
+        names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
+    changes = {name: getattr(had, name) for name in names}
+    # Quorums that only followed the number of hosts go on doing so.
+    inherited = [] if settings.n is not None else ["n"] if had.serialised else _QUORUM
+    chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
+    if any(value not in (None, defaults[name]) for name, value in chosen.items()):
+        changes.update(chosen)
+    return replace(settings, **changes)
 
 
 def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:

@@ -1,8 +1,8 @@
 """Restoring: records of a backup come in, whole, and are merged into those of their replicas.
 
-A record goes to all replicas of its key, as in a repair, so it mints no version and can be sent again at any time. It
-counts as restored when W replicas have it; anti-entropy brings it to the others. Clients' requests come first: the
-records are background work.
+A record goes to all replicas of its key, as in a repair, so it mints no version and can be sent again at any time. When
+W replicas have it, the key is read back, because a later write or delete may hide it. Anti-entropy brings the record to
+the other replicas. Clients' requests come first: the records are background work.
 
 Before the first one, every member goes on with epochs above those in the backup (`begin`). The members of the cluster
 that was backed up had the same numbers. An epoch that both clusters had used for one key would make two different
@@ -11,6 +11,7 @@ writes look like one, or a context from before look as if it had seen a later wr
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -32,18 +33,21 @@ from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register
-from quorate.core.store import Admin, Failure, RestoredRecord
+from quorate.core.restored_keys import outcome_of
+from quorate.core.store import Admin, Failure, GetRequest, GetResult, RestoredRecord, got
 from quorate.node.fence import Fence
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answers, pause, run, together
 from quorate.node.ports import Ports
-from quorate.node.serving.far_copies import FarCopies
+from quorate.node.serving.coordinator import Coordinator
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView, Placement
 
 WRITE_TIMEOUT_MS: Final = 5_000
 PARTITIONS_PER_TURN: Final = 32
+READS_AT_ONCE: Final = 32
+READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
 """A year: no cluster's clocks were further ahead."""
 _END: Final = b"\xff\xff\xff"
@@ -61,7 +65,7 @@ class Restoring:
         peers: Peers,
         load: Load,
         storage: Storage,
-        far_copies: FarCopies,
+        coordinator: Coordinator,
     ) -> None:
         self._ports = ports
         self._fence = fence
@@ -69,7 +73,8 @@ class Restoring:
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._far_copies = far_copies
+        self._coordinator = coordinator
+        self._far_copies = coordinator.far_copies
         self._batches = 0
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
@@ -80,6 +85,10 @@ class Restoring:
             reply(self._refusal())
         else:
             self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
+
+    def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        held = self._coordinator.write_holds.hold(bucket, duration_ms)
+        reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
 
     async def _look(self, bucket: bytes) -> Admin | Failure:
         """Is there anything in this bucket, or anywhere? Tombstones count: a merge would respect them."""
@@ -126,9 +135,35 @@ class Restoring:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
         stored = await together(self._stored(write) for write in writes)
         if all(stored):
-            return Admin({"restored": len(stored)})
+            return await self._counted(writes)
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
+        """How many keys have each outcome of `core.restored_keys`."""
+        now_ms = self._ports.clock.wall_ms
+        unread = [write for write in writes if got(write.record, 0, now_ms()).found]
+        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(unread))
+        failures = 0
+        while unread:
+            chunk, unread = unread[:READS_AT_ONCE], unread[READS_AT_ONCE:]
+            failure: Failure | None = None
+            for write, found in zip(chunk, await together(map(self._read, chunk)), strict=True):
+                if isinstance(found, Failure):
+                    failure = found
+                    unread.append(write)
+                else:
+                    outcomes[outcome_of(write.record, found, now_ms())] += 1
+            failures = 0 if failure is None else failures + 1
+            if failure is not None and failures >= READ_ATTEMPTS_MAX:
+                return Failure("unavailable", f"restored keys cannot be read: {failure.message}; restore again")
+            await pause(self._ports, failures * _BUSY.retry_after_ms)
+        return Admin({"restored": 0, **+outcomes})
+
+    def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
+        properties = write.bucket.properties
+        request = GetRequest(*write.name, r=max(properties.r, properties.n - properties.w + 1))
+        return Wait(lambda resume: self._coordinator.get(request, resume))
 
     def _stored(self, write: _Restored) -> Wait[bool]:
         """Send the record to all replicas; do enough of them have it?"""
@@ -176,7 +211,7 @@ class Restoring:
 class _Restored:
     """One record, and where it belongs in this cluster."""
 
-    __slots__ = ("body", "bucket", "key", "placement")
+    __slots__ = ("body", "bucket", "key", "name", "placement", "record")
 
     def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
@@ -192,7 +227,9 @@ class _Restored:
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
         self.placement: Placement = self.bucket.placements[partition]
         self.key = storage_key(partition, name, key)
+        self.name = (name, key)
         self.body = body
+        self.record = record if body is restored[2] else decode_record(body)
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
         """Do W replicas of each side have it?"""

@@ -44,6 +44,7 @@ from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeR
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
+from quorate.node.serving.write_holds import WriteHolds
 from quorate.node.storage.new_versions import FirstRound
 from quorate.node.storage.records import Previous
 from quorate.node.storage.storage import Storage
@@ -147,6 +148,7 @@ class Coordinator:
         self.queues = KeyQueues(self, self._begin_queued)
         self.gate = Gate(self)
         self.deliveries = Deliveries(ports.number)
+        self.write_holds = WriteHolds(ports.clock)
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
         self.claims = Claims(self)
@@ -243,6 +245,8 @@ class Coordinator:
         bucket = self.view.bucket(request.bucket)
         w = request.w or bucket.w
         refusal = self._refusal("w", w, bucket.n_max)
+        if self.write_holds.until_ms:
+            refusal = refusal or self.write_holds.refusal(request.bucket)
         if bucket.converting:
             w = max(w, bucket.w)
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
@@ -296,7 +300,7 @@ class Coordinator:
     def change_lifetime(self, request: LifetimeRequest, reply: LifetimeReply) -> None:
         """Change when the values of a key expire."""
         bucket = self.view.bucket(request.bucket)
-        refusal = self._refusal("w", bucket.w, bucket.n_max)
+        refusal = self._refusal("w", bucket.w, bucket.n_max) or self.write_holds.refusal(request.bucket)
         if refusal is not None:
             reply(self.load.put_failed(refusal))
             return

@@ -17,7 +17,7 @@ import contextlib
 import datetime
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 import msgspec
@@ -27,9 +27,14 @@ from quorate.core.backups import ID_FORMAT
 from quorate.core.errors import CallerError, NewerFormat, StartupError
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.limits import MIB
+from quorate.core.ports import Space
 from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.users import User, Users
 from quorate.server.directory.json_files import read_as, reason
+
+if TYPE_CHECKING:
+    from quorate.adapters.storage.readable import Gap
 
 PART_NAME: Final = "part.json"
 STORE_NAME: Final = "store"
@@ -70,6 +75,8 @@ class Part(msgspec.Struct, frozen=True):
     files: list[StoredFile]
     feature_level: int = FEATURE_LEVEL_MIN
     """The cluster's, after the copy was made. It is the file's format, so older programs refuse the part."""
+    users: dict[str, User] | None = None
+    """With the hashes of their passwords. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
 
     @property
     def size_bytes(self) -> int:
@@ -88,18 +95,36 @@ class Backup(msgspec.Struct):
     parts: dict[str, Part]
     """By the node's name."""
     problems: dict[str, str]
-    """Node → why its part cannot be used."""
+    """Node → what is wrong with its part."""
+    damaged: dict[str, Part] = {}
+    """Parts with damaged tables. The rest of them can be read."""
+    gaps: dict[str, list[Gap]] | None = None
+    """Node → what cannot be read of its part. None until the records were read (`verification`)."""
+    records: int = 0
+    buckets: set[bytes] = set()
+
+    @property
+    def readable(self) -> dict[str, Part]:
+        return {**self.parts, **self.damaged}
 
     @property
     def newest(self) -> Part:
         """The part that knows the latest ring."""
-        assert self.parts, "only a backup with parts has one"
-        return max(self.parts.values(), key=lambda part: (part.cluster().ring.version, part.node))
+        assert self.readable, "only a backup with parts has one"
+        return max(self.readable.values(), key=lambda part: (part.cluster().ring.version, part.node))
+
+    @property
+    def users(self) -> Users:
+        newest = self.newest
+        return newest.cluster().users if newest.users is None else newest.users
+
+    def store_of(self, node: str) -> Path:
+        return self.path / folder_of(node) / STORE_NAME
 
     @property
     def feature_level(self) -> int:
         """The level that a cluster needs to take in these records."""
-        return max((part.feature_level for part in self.parts.values()), default=FEATURE_LEVEL_MIN)
+        return max((part.feature_level for part in self.readable.values()), default=FEATURE_LEVEL_MIN)
 
     @property
     def missing(self) -> list[str]:
@@ -109,25 +134,53 @@ class Backup(msgspec.Struct):
     @property
     def straddles_conversion(self) -> bool:
         """See `core.ring.coverage.straddles_conversion`."""
-        return bool(self.parts) and straddles_conversion([part.cluster() for part in self.parts.values()])
+        return bool(self.readable) and straddles_conversion([part.cluster() for part in self.readable.values()])
 
     def uncovered(self) -> tuple[int, int]:
         """(partitions of which acknowledged writes may be missing, all partitions); of a backup of one region, writes
         that were acknowledged there."""
-        if not self.parts:
+        parts = self.parts if self.gaps is None else self.readable
+        if not parts:
             return 1, 1
         metadata = self.newest.cluster()
+        partitions = metadata.ring.partitions
         if self.straddles_conversion:
-            return metadata.ring.partitions, metadata.ring.partitions
-        copies = {part.number: part.unfilled for part in self.parts.values()}
-        receiving = [part.number for part in self.parts.values() if part.receives_hints]
+            return partitions, partitions
+        receiving = [part.number for part in parts.values() if part.receives_hints]
         regions = {member.region: True for member in metadata.ring.members if member.name in self.newest.members}
-        return uncovered_partitions(metadata, copies, receiving, regions), metadata.ring.partitions
+
+        def without(nodes: frozenset[str], lost: set[int]) -> int:
+            copies = {part.number: {*part.unfilled, *(lost if node in nodes else ())} for node, part in parts.items()}
+            return uncovered_partitions(metadata, copies, receiving, regions)
+
+        found = without(frozenset(), set())
+        more = sum(without(nodes, lost) - found for nodes, lost in _lacking(self.gaps or {}, partitions).items())
+        return min(found + more, partitions), partitions
 
     def exclude(self, node: str, problem: str) -> None:
         """Do without the part of `node`."""
         self.problems[node] = problem
-        del self.parts[node]
+        self.parts.pop(node, None)
+        self.damaged.pop(node, None)
+
+
+def _lacking(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
+    """Nodes that all lack one key → the partitions of such keys. Gaps that do not overlap cover for each other."""
+    ranges = [(node, *_storage_keys(gap)) for node, found in gaps.items() for gap in found]
+    lacking: dict[frozenset[str], set[int]] = {}
+    for _, point, _ in ranges:
+        ends = [(end, node) for node, start, end in ranges if start <= point < end]
+        first, last = (int.from_bytes(key[:2].ljust(2, b"\0"), "big") for key in (point, min(ends)[0]))
+        nodes = frozenset(node for _, node in ends)
+        lacking.setdefault(nodes, set()).update(range(min(first, partitions - 1), min(last + 1, partitions)))
+    return lacking
+
+
+def _storage_keys(gap: Gap) -> tuple[bytes, bytes]:
+    """The key of a hint has the number of its replica in front."""
+    if gap.space == Space.DATA:
+        return gap.start, gap.end
+    return (gap.start[2:], gap.end[2:]) if gap.start[:2] == gap.end[:2] else (b"", b"\xff\xff\xff")
 
 
 def decode_metadata(digits: str) -> ClusterMetadata:
@@ -199,20 +252,21 @@ def chosen_backup(folder: Path, backup_id: str | None) -> Backup:
 
 
 def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None) -> None:
-    """Read all files of all parts, and exclude the parts that are damaged. `on_bytes` is called for each piece read.
+    """Compare all files with their checksums, and set aside damaged parts. `on_bytes` is called for each piece read.
 
     Raises `NewerFormat` if a part has data that this version would leave out.
     """
     from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415 - loads RocksDB
 
     for node, part in list(backup.parts.items()):
-        store = backup.path / folder_of(node) / STORE_NAME
+        store = backup.store_of(node)
         refuse_unknown_families(store)
-        for file in part.files:
-            problem = _problem(store / file.name, file, on_bytes)
-            if problem:
-                backup.exclude(node, problem)
-                break
+        problems = {file.name: found for file in part.files if (found := _problem(store / file.name, file, on_bytes))}
+        if problems:
+            backup.exclude(node, next(iter(problems.values())))
+            # Each block of a table has its own checksum. A damaged log or manifest could hide what is missing.
+            if not any(name.endswith(".log") or name.startswith(("MANIFEST-", "CURRENT")) for name in problems):
+                backup.damaged[node] = part
 
 
 def _problem(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> str:

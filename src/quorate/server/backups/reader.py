@@ -18,11 +18,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from typing import Final
 
 import msgspec
 
+from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.envelope import unpack
@@ -35,15 +36,15 @@ from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import KeyName
 from quorate.core.registers import joined
-from quorate.server.backups.parts import STORE_NAME, Backup, folder_of
+from quorate.server.backups.parts import Backup
 
 log = logging.getLogger("quorate.backup")
 
-_END: Final = b"\xff\xff\xff"
-"""Above all storage keys, which begin with a partition."""
 _NEVER_WRITTEN: Final = b"\x80"
 """An encoded clock without events. Such a record has only carried an intent."""
 _PRIMARIES_KEPT: Final = 16
+GAPS_MAX: Final = 1_000
+"""Of one part. With more, all of it counts as one gap."""
 
 
 def _resolved(body: bytes) -> bytes:
@@ -54,6 +55,10 @@ def _resolved(body: bytes) -> bytes:
     return encode_record(resolve_last_write_wins(record)) if len(record.siblings) > 1 else body
 
 
+def _hinted(key: bytes, stored: bytes) -> StoredRecord:
+    return split_hint_key(key)[1], unpack_hint(key, stored).body
+
+
 class BackupReader:
     """The records of `backup`, or of one `bucket` in it. Raises `StorageError`. Close it after use."""
 
@@ -61,17 +66,18 @@ class BackupReader:
         self._ring = backup.newest.cluster().ring
         self.partitions = self._ring.partitions
         self.damaged = 0
-        """Copies of records that could not be read. Other parts have theirs."""
+        """Records and blocks that could not be read."""
+        self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
         self._bucket = bucket
         self._newest = backup.newest.cluster().read_table()
-        self._tables = [part.cluster().read_table() for part in backup.parts.values()]
-        self._snapshots = [Snapshot(backup.path / folder_of(node) / STORE_NAME) for node in backup.parts]
+        self._tables = [part.cluster().read_table() for part in backup.readable.values()]
+        self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
 
     def records(self) -> Iterator[StoredRecord]:
         """(storage key, body) of each key, in order."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
-        streams = [stream for snapshot in self._snapshots for stream in self._streams(snapshot)]
+        streams = [stream for node in self._snapshots for stream in self._streams(node)]
         for key, merged in merged_records(streams, self._is_register):
             body = restored(key, merged, body_of)
             if not body.startswith(_NEVER_WRITTEN, 1):
@@ -81,9 +87,9 @@ class BackupReader:
         """The record of one register, also of a bucket that is not being read."""
         key = storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
         bodies = []
-        for snapshot in self._snapshots:
-            for _, stored in snapshot.scan(Space.DATA, key, key + b"\0"):
-                with suppress(DamagedRecord):  # It is counted when its turn comes.
+        for snapshot in self._snapshots.values():
+            with suppress(DamagedRecord):  # It is counted when its turn comes.
+                if (stored := snapshot.get(Space.DATA, key)) is not None:
                     bodies.append(unpack(key, stored)[2])
         return joined(bodies) if bodies else None
 
@@ -95,40 +101,43 @@ class BackupReader:
         return all(table.properties(bucket).conflicts != "siblings" for table in self._tables)
 
     def close(self) -> None:
-        for snapshot in self._snapshots:
+        for snapshot in self._snapshots.values():
             snapshot.close()
 
-    def _streams(self, snapshot: Snapshot) -> list[Iterator[StoredRecord]]:
-        streams = [self._whole(snapshot, Space.DATA, b"", lambda key, stored: (key, unpack(key, stored)[2]))]
-        replica = b"\0\0"
-        while (first := next(snapshot.scan(Space.HINTS, replica, _END), None)) is not None:
-            replica = first[0][:2]
-            streams.append(
-                self._whole(
-                    snapshot,
-                    Space.HINTS,
-                    replica,
-                    lambda key, stored: (split_hint_key(key)[1], unpack_hint(key, stored).body),
-                )
-            )
-            replica = prefix_end(replica)
-        return streams
+    def _streams(self, node: str) -> list[Iterator[StoredRecord]]:
+        streams = [self._whole(node, Space.DATA, b"", lambda key, stored: (key, unpack(key, stored)[2]))]
+        return streams + [self._whole(node, Space.HINTS, prefix, _hinted) for prefix in self._hinted_replicas(node)]
+
+    def _hinted_replicas(self, node: str) -> Iterator[bytes]:
+        """The prefixes of the hints in a part."""
+        snapshot, start = self._snapshots[node], b"\0\0"
+        while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._note, node)), None):
+            yield first[0][:2]
+            start = prefix_end(first[0][:2])
 
     def _whole(
-        self, snapshot: Snapshot, space: Space, prefix: bytes, read: Callable[[bytes, bytes], StoredRecord]
+        self, node: str, space: Space, prefix: bytes, read: Callable[[bytes, bytes], StoredRecord]
     ) -> Iterator[StoredRecord]:
-        """What `read` makes of the pairs under `prefix`, without those that are damaged."""
+        """The result of `read` for each intact pair under `prefix`."""
+        snapshot, note = self._snapshots[node], partial(self._note, node)
         for start, end in self._ranges():
-            for key, stored in snapshot.scan(space, prefix + start, prefix + end):
+            for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):
                 try:
                     yield read(key, stored)
                 except DamagedRecord as error:
-                    self.damaged += 1
+                    note(Gap(space, key, key + b"\0"))
                     log.warning("%s", error)
+
+    def _note(self, node: str, gap: Gap) -> None:
+        self.damaged += 1
+        gaps = self.gaps[node]
+        gaps.append(gap)
+        if len(gaps) > GAPS_MAX:
+            gaps[:] = [Gap(Space.DATA, b"", END)]
 
     def _ranges(self) -> Iterator[tuple[bytes, bytes]]:
         if not self._bucket:
-            yield b"", _END
+            yield b"", END
             return
         for partition in range(self.partitions):
             begin = storage_key(partition, self._bucket, b"")

@@ -36,6 +36,7 @@ class _Written:
     def __init__(self, backup_id: str, node: Node) -> None:
         self.backup_id = backup_id
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
+        self.users = dict(node.view.metadata.users)
         self.unfilled = sorted(node.filling.partitions)
         self.receives_hints = bool(node.filling.owing)
         self.paused = node.backup_pause.holds
@@ -184,6 +185,7 @@ class BackupService:
                 epochs=node.storage.epochs.reserved,  # Now, after the copy was made: it is above all that is in there.
                 files=files,
                 feature_level=node.view.metadata.level,
+                users=written.users,
             )
 
         return describe

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 PATH_BYTES_MAX: Final = 4_096
 ID_BYTES_MAX: Final = 16
+HOLD_MAX_MS: Final = 60_000
 
 
 def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -43,12 +44,19 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed."""
+    """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
+
+    `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long.
+    """
     action, rest = arguments[1].upper(), arguments[2:]
-    if action == b"BEGIN" and len(rest) in (1, 2):
+    if action in (b"BEGIN", b"HOLD") and len(rest) in (1, 2):
         bucket = rest[1] if len(rest) == 2 else b""
         if len(rest) == 2:
             check_bucket_name(bucket)
+        if action == b"HOLD":
+            duration_ms = integer(rest[0], "the duration", 0, HOLD_MAX_MS)
+            connection.store.hold_writes(bucket, duration_ms, connection.pending_reply().tell)
+            return
         epoch = integer(rest[0], "the epoch", 0, EPOCH_MASK)
         connection.store.begin_restore(bucket, epoch, connection.pending_reply().tell)
     elif action == b"RECORDS" and rest and len(rest) % 2 == 0 and len(rest) <= 2 * RESTORE_BATCH_RECORDS_MAX:
@@ -56,7 +64,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.store.restore(records, connection.pending_reply().tell)
     else:
         raise CallerError(
-            "KV.RESTORE takes BEGIN epoch [bucket], or RECORDS and up to "
+            "KV.RESTORE takes BEGIN epoch [bucket], HOLD milliseconds [bucket], or RECORDS and up to "
             f"{RESTORE_BATCH_RECORDS_MAX} pairs of a key's name and its record"
         )
 

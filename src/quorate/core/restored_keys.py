@@ -1,0 +1,29 @@
+"""What became of a record of a backup, judged by a read after it was merged into the cluster."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from quorate.core.causality.version_vectors import descends
+from quorate.core.record import Record
+from quorate.core.store import GetResult, got
+
+Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
+"""`tombstones`: the key was deleted in the backup, or has expired."""
+
+
+def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
+    """A key counts as restored if readers see at least one of the backup's values, elements or increments."""
+    backed_up = got(record, 0, now_ms)
+    if not backed_up.found:
+        return "tombstones"
+    if not found.found:
+        return "deleted_since"
+    if backed_up.collection is not None:
+        cells = () if found.collection is None else found.collection.cells
+        shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
+    else:
+        shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
+        if backed_up.context.marks and found.context.marks:  # A counter, to which others may have added.
+            shown = shown or descends(found.context.clock, record.clock)
+    return "restored" if shown else "written_since"

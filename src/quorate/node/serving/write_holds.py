@@ -1,0 +1,41 @@
+"""Refuses clients' writes while a backup is loaded. A write to a key that is not restored yet would build on nothing.
+
+A hold is a lease in memory that `quorate restore` renews on every member, so it ends if the command dies.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.ports import Clock
+from quorate.core.store import Failure
+
+HOLDS_MAX: Final = 64
+_HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
+
+
+class WriteHolds:
+    """The buckets in which this node starts no writes."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.until_ms: dict[bytes, float] = {}
+        """By bucket; the empty name stands for all. Writes look no further if this is empty."""
+
+    def hold(self, bucket: bytes, duration_ms: int) -> bool:
+        """Begin or renew a hold, or with 0 end it. False if there are too many."""
+        self.until_ms.pop(bucket, None)
+        self._expire()
+        if duration_ms:
+            if len(self.until_ms) >= HOLDS_MAX:
+                return False
+            self.until_ms[bucket] = self._clock.monotonic_ms() + duration_ms
+        return True
+
+    def refusal(self, bucket: bytes) -> Failure | None:
+        self._expire()
+        return _HELD if bucket in self.until_ms or b"" in self.until_ms else None
+
+    def _expire(self) -> None:
+        now_ms = self._clock.monotonic_ms()
+        self.until_ms = {bucket: until_ms for bucket, until_ms in self.until_ms.items() if until_ms > now_ms}

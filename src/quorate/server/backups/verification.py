@@ -1,0 +1,50 @@
+"""Verifies a backup by reading it as a restore does.
+
+The checksums in `part.json` show only that the files are as the node copied them. A table may have been damaged before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import Final
+
+import msgspec
+
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.core.errors import DamagedRecord
+from quorate.core.keyspace import split_storage_key
+from quorate.core.record import decode_record
+from quorate.server.backups.parts import Backup
+from quorate.server.backups.reader import BackupReader
+
+BUCKETS_LISTED_MAX: Final = 1_000
+
+
+def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:
+    """Read all records, and note in `backup` what they are and what is unreadable. Raises `StorageError`."""
+    for node in list(backup.readable):
+        try:
+            Snapshot(backup.store_of(node), damaged=True).close()
+        except DamagedRecord as error:
+            backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
+    if not backup.readable:
+        return
+    reached = -1
+    with closing(BackupReader(backup)) as reader:
+        for key, body in reader.records():
+            partition, bucket, _ = split_storage_key(key)
+            try:
+                decode_record(body)
+            except msgspec.DecodeError as error:
+                raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
+            backup.records += 1
+            if len(backup.buckets) < BUCKETS_LISTED_MAX:
+                backup.buckets.add(bucket)
+            if partition != reached:
+                reached = partition
+                on_partition(partition)
+    backup.gaps = reader.gaps
+    for node, gaps in reader.gaps.items():
+        if gaps:
+            backup.problems.setdefault(node, f"its store is damaged: {len(gaps)} ranges of keys are unreadable")
