@@ -14,13 +14,12 @@ WITHOUT_DATA = {"connection", "cluster", "server", "kv", "transactions", "script
 scripts have tests of their own."""
 
 NOT_IN_REDIS_7 = {"DELEX", "DIGEST"}
-BLOCKING = {"BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX"}
 
 
 def test_every_command_on_data_is_compared_with_redis() -> None:
     supported = {command.name.upper() for command in ALL_COMMANDS.values() if command.group not in WITHOUT_DATA}
     compared = {line.text.split()[0] for line in (*LINES, *CONDITIONAL)}
-    missing = supported - compared - {"HTTP"} - NOT_IN_REDIS_7 - BLOCKING
+    missing = supported - compared - {"HTTP"} - NOT_IN_REDIS_7
     assert not missing, f"add lines for them to a file in tests/oracle/families: {', '.join(sorted(missing))}"
 
 

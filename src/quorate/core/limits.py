@@ -119,6 +119,12 @@ PIPELINE_PATIENCE_MS: Final = 10_000
 """So long a command of a pipeline waits for an overloaded node."""
 BLOCKED_INPUT_BYTES_MAX: Final = 16 * MIB
 """Commands that a client may send behind a blocking pop while it waits; above this it is disconnected."""
+WATCH_RENEWAL_MS: Final = 1_000
+"""How often a node reads a key that its blocked clients wait for, in case a wake was lost."""
+WATCH_TURN_MS: Final = 100
+"""How long a replica waits for a node that it has woken, before it wakes the next one."""
+WATCHES_MAX: Final = 100_000
+"""Watches of blocked clients that one replica keeps. Further clients notice a write within `WATCH_RENEWAL_MS`."""
 PUT_BACK_MS_MAX: Final = 60_000
 """How long a node tries to put back an element that a blocking pop could not deliver."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB

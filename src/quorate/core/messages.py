@@ -545,6 +545,24 @@ class Renewal(_Message, frozen=True, tag=60):
     ring_version: Count
 
 
+class WatchKey(_Message, frozen=True, tag=90):
+    """Ask a replica for one `KeyChanged` when it holds a newer version than `seen`. From feature level 2."""
+
+    number: Count
+    """The sender's number for the watch. A later message with this number replaces this one."""
+    key: StorageKey
+    seen: Context | None = None
+    """None closes the watch."""
+    since_ms: Count = 0
+    """When the sender's oldest client began to wait, in Unix time. 0: the watch needs no turn."""
+
+
+class KeyChanged(_Message, frozen=True, tag=91):
+    """The answer to a `WatchKey`."""
+
+    number: Count
+
+
 Message = (
     Write
     | PartialWrite
@@ -589,5 +607,7 @@ Message = (
     | RegisterAccept
     | RegisterReply
     | Renewal
+    | WatchKey
+    | KeyChanged
     | FarWrite
 )

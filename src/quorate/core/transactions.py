@@ -68,6 +68,8 @@ class CommitRequest(NamedTuple):
     """Of the turns that the transaction has reserved."""
     waited_ms: int = 0
     """Since its first attempt. Other transactions are that much more patient with it."""
+    resolve_ms: int = 0
+    """How long to keep asking for the verdict if the commit gets no answer, if that is longer than usual."""
 
 
 class CommitResult(NamedTuple):
@@ -75,6 +77,19 @@ class CommitResult(NamedTuple):
     """False: nothing was written, and another attempt may succeed."""
     outcomes: Sequence[Outcomes] = ()
     """Of the first change of each write but the primary's."""
+
+
+class Watch(Protocol):
+    """Reports a change of one key."""
+
+    def wait(self, seen: Context, since_ms: int) -> None:
+        """Wake once, when the key has a newer version than `seen`. The wake may be lost, or come without a change.
+
+        Watches with a `since_ms` wake one at a time, the lowest first. The next `wait` or `close` ends the turn.
+        """
+        ...
+
+    def close(self) -> None: ...
 
 
 class Transactions(Protocol):
@@ -94,3 +109,9 @@ class Transactions(Protocol):
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
         """End these reservations early."""
         ...
+
+    def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+        """`request` with a delivery, so that repeats count as one write (`core.receipts`), and what ends them."""
+        ...
+
+    def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

@@ -14,6 +14,7 @@ from quorate.core.store import KeyStore
 from quorate.data.keys import Key
 from quorate.data.transactions.backoff import Backoff
 from quorate.data.transactions.locks import KeyLocks
+from quorate.data.waiting import Lines
 
 
 class Database:
@@ -38,6 +39,7 @@ class Database:
         self.taken: dict[Key, frozenset[bytes]] = {}
         """Key → the cells that pops are removing from it now."""
         self.locks = KeyLocks()
+        self.lines = Lines(store, scheduler)
         self.backoff = Backoff()
         self.contended: dict[Key, float] = {}
         """Key → when a transaction last lost a race for it."""

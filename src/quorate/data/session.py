@@ -72,6 +72,8 @@ class Session:
         self.has_written = False
         self.progress = ""
         """Describes the part that is done, for the error if the command fails now."""
+        self.resolve_ms = 0
+        """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 

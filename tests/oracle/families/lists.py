@@ -38,6 +38,16 @@ LPOS key element COUNT count RANK rank MAXLEN count
 LMOVE key key side side
 LMOVE key key side side
 RPOPLPUSH key key
+LMPOP 2 key key side
+LMPOP 1 key side COUNT count
+BLPOP key key wait
+BRPOP key wait
+BLMOVE key key side side wait
+BRPOPLPUSH key key wait
+BLMPOP wait 2 key key side COUNT count
+BZPOPMIN key key wait
+BZPOPMAX key wait
+BZMPOP wait 2 key key extreme COUNT count
 TYPE key
 COPY key key REPLACE
 """
@@ -46,5 +56,7 @@ WORDS = {
     "count": one_of(0, 1, 2, 10),
     "remove": one_of(-2, -1, 0, 1, 2),
     "rank": one_of(-2, -1, 1, 2),
+    "wait": one_of("0.001", "0.001", "0.001", "0.001", "-1", "soon"),
+    "extreme": one_of("MIN", "MAX"),
     "side": one_of("LEFT", "RIGHT"),
 }

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
-from quorate.api.resp.command import WRITE, Command
+from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.key_order import NO_KEYS
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.waiting_commands import run_in_order
@@ -54,6 +54,8 @@ class _Use(NamedTuple):
     """None: all of them."""
     writes: bool
     takes_part: bool
+    blocks: bool = False
+    """It would wait if it ran outside the transaction."""
 
 
 class _Uses:
@@ -133,8 +135,8 @@ def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
     command = _command_of(connection, arguments)
     if command is None:
         return None
-    writes = "write" in command.flags
-    if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags:
+    writes, blocks = "write" in command.flags, BLOCKING in command.flags
+    if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not blocks:
         return _Use(command.name, None, writes, False)
     try:
         keys = [connection.key(name) for name in command.keys(arguments)] if command.first_key else []
@@ -146,22 +148,23 @@ def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
         return _Use(command.name, keys, writes, True)  # A script may use keys that it does not name.
     if not registers:
         return None
-    return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys))
+    return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
 def _parts(connection: RespConnection, uses: dict[int, _Use], watching: bool) -> list[_Part]:
     inside = {place: use.keys or [] for place, use in uses.items() if use.takes_part}
+    blocking = {place for place in inside if uses[place].blocks}
     if watching or connection.store.transactions() is not None:
         whole = _Part()
         whole.places = list(inside)
         whole.keys = {key: None for keys in inside.values() for key in keys}
         # One command is atomic by itself. If it is too large for that, it has to keep working.
         is_one = len(inside) == 1 and not limits.ATOMIC_COMMAND_KEYS_MAX < len(whole.keys) <= limits.ISOLATED_KEYS_MAX
-        return [whole] if watching or (inside and not is_one) else []
+        return [whole] if watching or blocking or (inside and not is_one) else []
     part_of: dict[Key, _Part] = {}
     for place, keys in inside.items():
         _joined(part_of, keys).places.append(place)
-    return [part for part in dict.fromkeys(part_of.values()) if len(part.places) > 1]
+    return [part for part in dict.fromkeys(part_of.values()) if len(part.places) > 1 or part.places[0] in blocking]
 
 
 def _joined(part_of: dict[Key, _Part], keys: list[Key]) -> _Part:

@@ -50,6 +50,7 @@ class Command:
         "arguments_max",
         "arguments_min",
         "count_at",
+        "find_keys",
         "first_key",
         "flags",
         "group",
@@ -102,6 +103,8 @@ class Command:
         self.count_at = count_at
         """Position of the number of keys, which follow it, as in SINTERCARD; 0: there is none. A destination may stand
         before it, as `first_key`."""
+        self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
+        """Gives the keys of a command in which they follow a keyword, as in XREAD."""
         self.kind = NO_KEYS
         """How it gets along with others on the same key (`key_order`)."""
         self.members = slice(0)
@@ -139,10 +142,13 @@ class Command:
             self.count_at,
         )
         command.run = self.run
+        command.find_keys = self.find_keys
         return command
 
     def keys(self, arguments: list[bytes]) -> list[bytes]:
         """The names of keys among `arguments`."""
+        if self.find_keys is not None:
+            return self.find_keys(arguments)
         at = self.count_at
         if at:
             count = arguments[at]
@@ -183,6 +189,8 @@ class CommandTable:
 
 NOT_IN_TRANSACTIONS: Final = "no_multi"
 """The flag of commands that cannot be queued."""
+BLOCKING: Final = "blocking"
+"""The flag of commands that may wait for a write. They run alone on their connection, but only use their keys."""
 READ = ("readonly", "fast")
 WRITE = ("write", "denyoom")
 ADMIN = ("admin", "loading", "stale")

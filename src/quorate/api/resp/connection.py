@@ -61,7 +61,7 @@ class Blocked(Protocol):
         """Its reply is the next to be written, or the connection is lost."""
 
     def wake(self) -> None:
-        """The blocking pops before it have ended."""
+        """The blocking pops before it have ended, or the connection or its rights have changed."""
 
 
 class RespConnection:
@@ -217,6 +217,11 @@ class RespConnection:
         if logins.renewed(self.login) is None:
             self.close_after_replies()
         self._check_subscriptions()
+        self._wake_blocked()
+
+    def _wake_blocked(self) -> None:
+        for pop in self.blocked.values():
+            pop.wake()
 
     def _check_subscriptions(self) -> None:
         """Disconnect a subscriber that may not read one of its channels any more, so that it notices."""
@@ -589,6 +594,8 @@ class RespConnection:
     def _adjust_socket(self) -> None:
         """Pause or resume the socket, as the state of the connection requires."""
         watches = bool(self.blocked) and not (self._closing or self._input_ended or self.backlogged)
+        if self.blocked and not watches:
+            self._wake_blocked()
         pause = self._reading_paused and not watches
         if pause != self._socket_paused and self._transport is not None:
             self._socket_paused = pause

@@ -24,6 +24,9 @@ _CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing
 _ATTEMPTS_MIN: Final = 3
 """Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
 _TICKET_RANDOM_BITS: Final = 20
+_REPEAT_AFTER_MS: Final = 100
+_ATTEMPTS_PER_PUT: Final = 1 << 10
+"""More than the node makes by itself while it forwards one put."""
 
 
 class Attempts:
@@ -83,13 +86,35 @@ class Attempts:
         key = (request.bucket, request.key)
         if key in self._reserved:
             request = replace(request, step=Step(WRITE, ticket=self._ticket))
-        result = await self._session.put(request)
+        result = await (self._put_once if self._session.resolve_ms else self._session.put)(request)
         self._reserved.pop(key, None)
+        return result
+
+    async def _put_once(self, request: PutRequest) -> PutResult:
+        """Repeat a put until its outcome is known. The register's receipt makes all attempts one write."""
+        assert self.transactions is not None, "the caller has checked the feature level"
+        session, clock = self._session, self._database.clock
+        ends_ms = clock.monotonic_ms() + session.resolve_ms
+        request, close = self.transactions.label(request)
+        first = result = await session.fork().outcome(session.put(request))
+        while isinstance(first, Failure) and first.kind == "unknown" and isinstance(result, Failure):
+            if clock.monotonic_ms() > ends_ms or result.kind in ("caller", "wrong type"):
+                result = first
+                break
+            await session.pause(_REPEAT_AFTER_MS)
+            assert request.delivery is not None, "it has a label"
+            delivery = replace(request.delivery, attempt=request.delivery.attempt + _ATTEMPTS_PER_PUT)
+            request = replace(request, delivery=delivery)
+            result = await session.fork().outcome(session.put(request))
+        close()
+        if isinstance(result, Failure):
+            raise Failed(result)
         return result
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         """Commit a transaction that has used several keys. Needs `transactions`."""
-        transactions, request = self.transactions, CommitRequest(writes, reads, self._ticket, self._waited_ms())
+        transactions = self.transactions
+        request = CommitRequest(writes, reads, self._ticket, self._waited_ms(), self._session.resolve_ms)
         assert transactions is not None, "the caller has checked the feature level"
         result = await steps.Wait[CommitResult | Failure](lambda resume: transactions.commit(request, resume))
         if isinstance(result, Failure):

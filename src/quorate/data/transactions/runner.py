@@ -142,6 +142,7 @@ class _Batch:
         # A transaction that joined later could miss a write that its client has seen.
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
+        self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
         self._attempts = Attempts(self._session, self._began_ms)
         try:
             return await self._session.outcome(self._attempt_until_committed())

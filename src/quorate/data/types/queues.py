@@ -1,103 +1,151 @@
-"""Lists and sorted sets as queues: take the next element, and put it back if it cannot be delivered.
+"""Lists and sorted sets as queues: take elements, and put them back if they cannot be delivered.
 
 A list element returns to its place among the others. A member of a sorted set returns with its score, unless it was
 added again. If the pop has emptied the key, the key gets its expiry back.
+
+Putting back is not idempotent: another client may take the element between two attempts. So its session must resolve
+unknown outcomes (`Session.resolve_ms`). If that fails too, as it does at feature level 1, the next attempt looks for
+the element first, because a repeated job is better than a lost one.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, cast
 
-from quorate.core.cells import LIST
-from quorate.core.changes import IF_ABSENT
+from quorate.core.cells import LIST, cells_of
+from quorate.core.changes import IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.record_types import Cells
-from quorate.core.sorted_sets import SortedSet
-from quorate.core.store import Failure
+from quorate.core.record_types import Cell
+from quorate.core.store import Failure, GetResult
 from quorate.data.keys import Key
-from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically
+from quorate.data.session import Operation, Session
+from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sorted_sets
 
 _RETRY_MS: Final = 200
 
 
-class Element(NamedTuple):
-    """An element at one end of a queue."""
+class Elements(NamedTuple):
+    """What a pop has taken from one end of a queue."""
 
     key: Key
     kind: bytes
     last: bool
-    value: bytes
-    score: float
-    """0 in a list."""
+    entries: list[tuple[float, bytes]]
+    """Scores and values, from the end inwards. In a list, the scores are 0."""
+    places: list[bytes]
+    """The names of a list's cells."""
     expiry_ms: int
     """The key's own."""
-    name: bytes
-    """Of its cell."""
-    copies: int
-    """How often a list holds this value, the element included."""
 
+    async def put_back(self, session: Session, certain: bool) -> Failure | None:
+        """Undo `take`. Not `certain`: the outcome of `take` is unknown."""
+        return await _persistently(session, [self.key], self.restore, certain)
 
-async def peek(session: Session, key: Key, kind: bytes, last: bool) -> Element | None:
-    """The first or last element of a list or sorted set."""
-    found = await session.get(key)
-    held = cells.of_type(found, kind)
-    if not held:
-        return None
-    if kind == LIST:
-        cell = held[-1 if last else 0]
-        score, value, name = 0.0, cell.value, cell.name
-        assert isinstance(value, bytes), "elements are assigned"
-    else:
-        score, value = (max if last else min)(SortedSet(held).entries())
-        name = kind + value
-    return Element(key, kind, last, value, score, found.own_expiry_ms, name, _copies(held, value))
-
-
-def _copies(held: Cells, value: bytes) -> int:
-    return sum(cell.value == value for cell in held)
-
-
-async def take(session: Session, element: Element) -> None:
-    """Remove what `peek` has found in the same transaction."""
-    if element.kind == LIST:
-        await lists.pop(session, element.key, 1, left=not element.last)
-    else:
-        await sorted_sets.remove(session, element.key, [element.value])
-
-
-async def put_back(session: Session, element: Element, certain: bool = True) -> Failure | None:
-    """Undo `take`. Retries for `PUT_BACK_MS_MAX`, and returns the failure if that was not enough.
-
-    After a write with an unknown outcome, also that of `take` (not `certain`), the next attempt first looks for the
-    element. If another client has taken it by then, it is delivered twice: a repeated job is better than a lost one.
-    """
-    key, clock = element.key, session.database.clock
-    ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
-    copies: int | None = None  # Equal elements that the latest attempt has found.
-    copies_before_unknown = None if certain or element.kind != LIST else element.copies - 1
-
-    async def add(session: Session) -> None:
-        nonlocal copies
-        if 0 < element.expiry_ms <= session.now_ms():
+    async def restore(self, session: Session, certain: bool) -> None:
+        key = self.key
+        if 0 < self.expiry_ms <= session.now_ms():
             return
-        held = await cells.read(session, key, element.kind)
-        copies = _copies(held, element.value)
-        if copies_before_unknown is not None and copies > copies_before_unknown:
-            return
-        if element.kind == LIST:
-            await lists.restore(session, key, element.name, element.value, left=not element.last)
+        was_empty = not (await _look(session, key)).found
+        if self.kind == LIST:
+            for place, (_, value) in reversed(list(zip(self.places, self.entries, strict=True))):
+                if certain or not await _has(session, key, place, value):
+                    await lists.restore(session, key, place, value, left=not self.last)
         else:
-            await sorted_sets.assign(session, key, [(element.score, element.value)], IF_ABSENT)
-        if not held and element.expiry_ms >= 0:
-            await expiry.change(session, key, element.expiry_ms)
+            await sorted_sets.assign(session, key, self.entries, IF_ABSENT)
+        if was_empty and self.expiry_ms >= 0:
+            await expiry.change(session, key, self.expiry_ms)
+
+
+class Moved(NamedTuple):
+    """An element that has moved between two lists."""
+
+    taken: Elements
+    target: Key
+    place: bytes
+    """The name of its cell in the target."""
+
+    @property
+    def value(self) -> bytes:
+        return self.taken.entries[0][1]
+
+    async def put_back(self, session: Session, certain: bool) -> Failure | None:
+        """Undo `move`, unless another client has taken the element from the target."""
+        return await _persistently(session, [self.taken.key, self.target], self._move_back, certain)
+
+    async def _move_back(self, session: Session, certain: bool) -> None:
+        # In doubt, the cell may be another client's. The element is in one of the two lists in any case.
+        if certain and await _has(session, self.target, self.place, self.value):
+            await cells.change(session, self.target, [Change(REMOVE, self.place)])
+            await self.taken.restore(session, True)
+
+
+async def holds(session: Session, key: Key, kind: bytes) -> bool:
+    """True if the key holds a collection of this kind. A client that waits for one ignores other types."""
+    collection = (await _look(session, key)).collection
+    return collection is not None and collection.cells[0].name[:1] == kind
+
+
+async def take(session: Session, key: Key, kind: bytes, last: bool, count: int) -> Elements | None:
+    """Remove up to `count` elements. None: there are none."""
+
+    async def body(inside: Session) -> Elements | None:
+        expiry_ms = (await _look(inside, key)).own_expiry_ms
+        if kind != LIST:
+            entries = await sorted_sets.pop(inside, key, count, last)
+            return Elements(key, kind, last, entries, [], expiry_ms) if entries else None
+        found = await _end(inside, key, count, last)
+        if found:
+            await cells.change(inside, key, [Change(REMOVE, cell.name) for cell in found])
+        return _of_list(key, last, found, expiry_ms) if found else None
+
+    return await atomically_if_possible(session, [key], body)
+
+
+async def move(session: Session, source: Key, target: Key, from_last: bool, to_last: bool) -> Moved | None:
+    """As `lists.move`, inside a transaction."""
+    found = await _end(session, source, 1, from_last)
+    if not found:
+        return None
+    taken = _of_list(source, from_last, found, (await _look(session, source)).own_expiry_ms)
+    await lists.move(session, source, target, not from_last, not to_last)
+    return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
+
+
+def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
+    entries = [(0.0, cast(bytes, cell.value)) for cell in found]
+    return Elements(key, LIST, last, entries, [cell.name for cell in found], expiry_ms)
+
+
+async def _look(session: Session, key: Key) -> GetResult:
+    """Read the key for its type and lifetime."""
+    return await session.get(key)
+
+
+async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Cell]:
+    """Up to `count` cells of a list, from one end inwards."""
+    found = await cells.read(session, key, LIST)
+    return found[: -count - 1 : -1] if last else found[:count]
+
+
+async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
+    return any(cell.value == value for cell in cells_of(await cells.read(session, key, LIST), place))
+
+
+async def _persistently(
+    session: Session, keys: list[Key], undo: Callable[[Session, bool], Operation[None]], certain: bool
+) -> Failure | None:
+    """Retries for `PUT_BACK_MS_MAX`, and returns the failure if that was not enough."""
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
+
+    async def body(inside: Session) -> None:
+        await undo(inside, certain)
 
     while True:
-        copies = None
-        failure = await session.outcome(atomically(session, [key], add))
+        failure = await session.outcome(atomically(session, keys, body))
         if failure is None or failure.kind in ("caller", "wrong type") or clock.monotonic_ms() >= ends_ms:
             return failure
-        if failure.kind == "unknown" and copies_before_unknown is None:
-            copies_before_unknown = copies
+        certain = certain and failure.kind != "unknown"
         await session.pause(_RETRY_MS)

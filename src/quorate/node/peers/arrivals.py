@@ -52,6 +52,7 @@ from quorate.core.messages import (
     TreeRoots,
     TreeRootsReply,
     TreeSums,
+    WatchKey,
 )
 from quorate.core.ports import Clock
 from quorate.core.ranges import CLOCKS_APART_MAX_MS
@@ -80,6 +81,7 @@ class Arrivals:
             FarWrite: self._key,
             RegisterAsk: self._key,
             RegisterAccept: self._key,
+            WatchKey: self._key,
             CollectAsk: self._stamped_entries,
             Collect: self._entries,
             CollectReply: lambda message: self._time(message.latest_ms),
@@ -104,7 +106,7 @@ class Arrivals:
             CandidacyReply: _from_no_member,
         }
 
-    def _key(self, message: HintedWrite | HintedRead | FarWrite | RegisterAsk | RegisterAccept) -> None:
+    def _key(self, message: HintedWrite | HintedRead | FarWrite | RegisterAsk | RegisterAccept | WatchKey) -> None:
         self._keys([message.key])
 
     def _keys(self, keys: Iterable[bytes]) -> None:

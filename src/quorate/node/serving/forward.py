@@ -279,8 +279,9 @@ class ForwardOperation:
         if isinstance(request, GetRequest):
             coordinator.get(request, reply)
         else:
-            if request.delivery is not None and not request.delivery.attempt:
-                request = msgspec.structs.replace(request, delivery=None)  # The bucket may have become always writable.
+            is_always_writable = not coordinator.view.bucket(request.bucket).serialised
+            if request.delivery is not None and not request.delivery.attempt and is_always_writable:
+                request = msgspec.structs.replace(request, delivery=None)
             if request.age_ms >= 0:
                 request = msgspec.structs.replace(request, age_ms=request.age_ms + self.timeout_ms - left_ms)
             coordinator.put(request, reply)

@@ -10,7 +10,7 @@ know of it, and may replace it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -57,6 +57,9 @@ class RegisterStore:
         and this node would not know: nobody is shown them before."""
         self.open: dict[bytes, Pending] = {}
         """Storage key → its intent and marks. After a restart, the sweep adds those that are stored."""
+        self.watched: Container[bytes] = ()
+        self.on_watched: Callable[[bytes], None] = lambda key: None
+        """Called when a `watched` key is written (`node.registers.watches`)."""
         self.frozen = False
         """No intent or mark may change (`node.transactions.backup_pause`)."""
         self.abstains: Callable[[bytes], bool] = lambda key: False
@@ -130,6 +133,8 @@ class RegisterStore:
             self.syncing[key] = self.syncing.get(key, 0) + 1
             callback, argument = self._on_synced, (key, callback, argument)
         self._records.write(key, body, marker, synced, callback, argument, held.digest)
+        if key in self.watched:
+            self.on_watched(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
         """`body` is what this node stores."""

@@ -28,8 +28,10 @@ from quorate.core.transactions import (
     RESERVE,
     CommitRequest,
     CommitResult,
+    Watch,
 )
 from quorate.node.peers.steps import pause, run, together
+from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
@@ -47,6 +49,7 @@ class Committer:
     def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
         self._coordinator = coordinator
         self._backup_pause = backup_pause
+        self.watches = Watches(coordinator)
         self._finished: dict[KeyName, list[int]] = {}
         """Primary → the transactions whose marks are no longer needed."""
 
@@ -64,6 +67,15 @@ class Committer:
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
         run(send_to_all(self._coordinator, keys, Step(RELEASE, ticket=ticket)), _ignore)
+
+    def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+        coordinator = self._coordinator
+        born, version = coordinator.storage.epochs.born, coordinator.view.version
+        request, close = coordinator.deliveries.open(request, _ignore, born, version)
+        return request, lambda: close(None)
+
+    def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch:
+        return self.watches.open(key, wake)
 
     def _distance_ms(self) -> int:
         """What the round trips of a commit may take if members are far away."""
@@ -163,7 +175,7 @@ class _Commit:
             return CommitResult(True, self._outcomes) if answer.done else _AGAIN
         if answer.kind != "unknown":
             return answer
-        while since_sent() < limits.ISOLATED_MS_MAX:
+        while since_sent() < max(limits.ISOLATED_MS_MAX, self._request.resolve_ms):
             verdict = await ask_primary(self._coordinator, self.intent, CONCLUDE)
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)

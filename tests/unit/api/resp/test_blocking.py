@@ -7,14 +7,19 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.core import limits
 from quorate.core.store import Failure, PutRequest
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, SHOP, user
 
 KEY = "carts:jobs"
-POPS = [entry.name for entry in ALL_COMMANDS.values() if "blocking" in entry.flags]
+DONE = "carts:done"
+POPS: dict[str, tuple[Any, ...]] = {
+    **{name: (name, KEY, 0) for name in ("blpop", "brpop", "bzpopmin", "bzpopmax")},
+    "blmpop": ("blmpop", 0, 1, KEY, "LEFT", "COUNT", 2),
+    "bzmpop": ("bzmpop", 0, 1, KEY, "MAX", "COUNT", 2),
+}
+MOVES = [("BLMOVE", KEY, DONE, "LEFT", "RIGHT", 0), ("BRPOPLPUSH", KEY, DONE, 0), ("BRPOPLPUSH", KEY, KEY, 0)]
 ENDINGS: dict[str, Callable[[Client], object]] = {
     "close": lambda client: client.connection.eof_received(),
     "reset": lambda client: client.connection.connection_lost(ConnectionResetError()),
@@ -67,7 +72,7 @@ def on_first_write(
 def test_a_pop_that_has_ended_takes_nothing(pop: str, ending: str) -> None:
     clients = Clients()
     worker, producer = worker_of(clients), clients.client()
-    assert worker.together((pop, KEY, 0), ("PING",)) == []
+    assert worker.together(POPS[pop], ("PING",)) == []
     assert worker.transport.reading, "or the node would not notice a close"
     ENDINGS[ending](worker)
     fill(producer, pop)
@@ -88,7 +93,7 @@ def test_an_element_that_cannot_be_delivered_is_put_back(
     fill(producer, pop)
     before = content(producer, pop)
     writes = on_first_write(clients, monkeypatch, lambda: ENDINGS[ending](worker))
-    assert not any(isinstance(reply, list) for reply in worker.together((pop, KEY, 0)))
+    assert not any(isinstance(reply, list) for reply in worker.together(POPS[pop]))
     assert len(writes) == 2 and content(producer, pop) == before
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
@@ -113,6 +118,68 @@ def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch
     assert producer.call("LRANGE", KEY, 0, -1) == [b"job", b"job"]
 
 
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("pop", ["blpop", "bzpopmin"])
+@pytest.mark.parametrize("lost", [1, 2], ids=["pop", "put back"])
+def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcome_is_unknown(
+    node: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pop that seems lost was not done, and the put-back that seems lost was done."""
+    clients = Clients(3)
+    worker, other = clients.client(node), clients.client(node % 3 + 1)
+    other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
+    put, writes = clients.cluster.nodes[node].put, list[PutRequest]()
+
+    def unreliable(request: PutRequest, reply: Callable[[Any], None]) -> None:
+        def lose(result: object) -> None:
+            other.send(POPS[pop])
+            reply(Failure("unknown", "no quorum"))
+
+        writes.append(request)
+        worker.connection.eof_received()
+        if len(writes) != lost:
+            put(request, reply)
+        else:
+            put(request, lose) if lost == 2 else lose(None)
+
+    monkeypatch.setattr(clients.cluster.nodes[node], "put", unreliable)
+    worker.send(POPS[pop])
+    assert [reply[1] for reply in other.replies(1_000)] == [b"job"]
+    assert worker.replies() == [None] and content(other, pop) == []
+
+
+@pytest.mark.parametrize("done", [False, True])
+def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
+    done: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3)
+    worker, node = clients.client(), clients.cluster.nodes[1]
+    fill(worker, "blpop")
+
+    def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
+        monkeypatch.undo()
+        failure = Failure("unknown", "no quorum")
+        node.put(request, lambda _: reply(failure)) if done else reply(failure)
+
+    monkeypatch.setattr(node, "put", unknown)
+    worker.send(POPS["blpop"])
+    assert worker.replies(500) == [[KEY.encode(), b"a"]] and content(worker, "blpop") == [b"b"]
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("move", MOVES)
+def test_a_move_that_cannot_be_delivered_is_undone(move: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients(3)
+    worker, producer = clients.client(), clients.client(2)
+    fill(producer, "blpop")
+    monkeypatch.setattr(worker.connection, "flush_soon", lambda: None)
+    worker.together(move)
+    assert content(producer, "blpop") != [b"a", b"b"]
+    worker.connection.connection_lost(ConnectionResetError())
+    producer.replies()
+    assert content(producer, "blpop") == [b"a", b"b"] and producer.call("EXISTS", DONE) == 0
+
+
 @pytest.mark.parametrize("pop", POPS)
 @pytest.mark.parametrize("done", [False, True])
 def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
@@ -130,7 +197,7 @@ def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
         node.put(request, lambda _: reply(failure)) if done else reply(failure)
 
     monkeypatch.setattr(node, "put", unknown)
-    worker.send((pop, KEY, 0))
+    worker.send(POPS[pop])
     worker.replies(1_000)
     assert content(producer, pop) == before
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0

@@ -40,7 +40,7 @@ def test_blpop_gives_up_after_its_timeout_or_when_its_client_has_gone() -> None:
     client.connection.eof_received()
     assert client.replies(200) == [None]
     assert client.transport.closed
-    assert clients.client().call("BLPOP", "l", -1).startswith("ERR timeout is not a float or negative")
+    assert clients.client().call("BLPOP", "l", -1).startswith("ERR timeout is negative")
 
 
 def test_bzpopmin_takes_the_members_in_their_order() -> None:

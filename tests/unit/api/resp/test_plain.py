@@ -139,8 +139,6 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
     ("name", "reason"),
     [
         ("FCALL", "use EVAL"),
-        ("BLMOVE", "repeat LMOVE"),
-        ("BZMPOP", "repeat ZMPOP"),
         ("SORT", "ZRANGE returns it in order"),
         ("WAIT", "KV.PUT with W"),
         ("XADD", "read them with KV.RANGE"),

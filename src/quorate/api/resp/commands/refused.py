@@ -10,8 +10,6 @@ from quorate.api.resp import replies
 
 _GROUPS: dict[str, str] = {
     "there are no functions; use EVAL with a script": "FUNCTION FCALL FCALL_RO",
-    "only BLPOP and BRPOP wait for elements; repeat LMOVE": "BRPOPLPUSH BLMOVE BLMPOP",
-    "only BZPOPMIN and BZPOPMAX wait for members; repeat ZMPOP": "BZMPOP",
     "the reply to a write says already that w replicas have it; KV.PUT with W waits for more": "WAIT",
     "in a bucket with durability=fsync, the reply to a write says already that it is on disk": "WAITAOF",
     "several keys never change in one step; use SET for each, which has the same options": "MSETEX",
@@ -20,7 +18,6 @@ _GROUPS: dict[str, str] = {
     ),
     "values are opaque bytes; GET the whole value": "GETBIT BITCOUNT BITPOS BITFIELD_RO LCS",
     "there is only database 0": "SWAPDB MOVE",
-    "use LPOP or RPOP on one list after the other": "LMPOP",
     "sort in the client, or keep a sorted set: ZRANGE returns it in order": "SORT SORT_RO",
     "fields have no lifetimes of their own; use EXPIRE for the hash, or one key a field": (
         "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HPERSIST HEXPIRETIME HPEXPIRETIME HGETEX HSETEX"

@@ -1,0 +1,335 @@
+"""Runs a blocking command: it tries once, and then waits in the lines of its keys (`data.waiting`).
+
+As in Redis, the connection runs no other command until the reply, and the command does not wait in a transaction or
+script. It needs a `conflicts=none` bucket, where each element goes to one client.
+
+A client that has closed its connection takes nothing, and neither does a user who has lost the right. Both are checked
+before an element is removed, and again just before the reply is written. In the second case the element is put back.
+TCP does not distinguish a half close from a close, so a half close also ends the command, with a null reply. As in
+Redis, the commands behind one that had to wait are then dropped. Once a reply is written to the socket it counts as
+delivered: the protocol has no acknowledgements.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call
+from quorate.api.resp.command import BLOCKING, Command
+from quorate.api.resp.liveness import keep_alive
+from quorate.core import limits
+from quorate.core.record_types import Context
+from quorate.core.store import Failure
+from quorate.core.users import EVERYTHING
+from quorate.data.failures import NOT_SERVING, Failed
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Operation
+from quorate.data.transactions.runner import atomically
+from quorate.data.waiting import POLL_MS, Line, Timer
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+_WHY: Final = "two clients could get the same element"
+_ENDED: Final = Failure("caller", "the client has left")
+_AGAIN: Final = Failure("overloaded", "another client's pop has written another key; retry", [], 10)
+"""At feature level 1, two keys cannot change together. If the second write failed, the first element would be lost."""
+_BACKLOG: Final = replies.error(
+    "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
+)
+
+log = logging.getLogger("quorate.server")
+
+
+class Taken(NamedTuple):
+    """The result of an attempt that ends the command."""
+
+    reply: bytes
+    undo: Callable[[Call, bool], Operation[Failure | None]] | None = None
+    """Puts back what was taken. Its second argument is false if the attempt's outcome is unknown."""
+
+
+class Request(NamedTuple):
+    """A parsed blocking command."""
+
+    keys: list[Key]
+    """The keys to wait for."""
+    take: Callable[[Call, Sequence[Key], bool], Operation[Taken | None]]
+    """Runs in a transaction, on some of `keys`. The last argument: the client has waited. None: there is nothing."""
+    timeout_ms: float | None
+    """0: for ever. None: the command does not wait."""
+    wanted: Hashable
+    """Equal for commands that compete for the same elements. None: the command only reads."""
+    other_keys: tuple[Key, ...] = ()
+    """Further keys that `take` uses."""
+    null: Callable[[bool], bytes] = replies.null_array
+    """The reply in a transaction if there is nothing."""
+
+
+class BlockedClient:
+    """It is in `connection.blocked` until it has its reply."""
+
+    def __init__(self, call: Call, command: Command, arguments: list[bytes], request: Request) -> None:
+        self._call = call
+        self._connection = connection = call.connection
+        self._server = server = connection.server
+        self._login = connection.login
+        self._command = command
+        self._arguments = arguments
+        self._request = request
+        self._null = replies.null_array(call.resp3)
+        self.since_ms = 0 if request.wanted is None else server.clock.wall_ms()
+        self._ends_ms = server.clock.monotonic_ms() + request.timeout_ms if request.timeout_ms else None
+        self._deadline: Timer | None = None
+        self._retry: Timer | None = None
+        self._lines: list[Line] = []
+        self._turns: deque[Line] = deque()
+        """The lines in which it has the turn. An attempt is for the first."""
+        self._busy = False
+        """An attempt is in flight, or its elements are neither delivered nor put back."""
+        self._waited = False
+        self._timed_out = False
+        self._failing_since_ms: float | None = None
+        self._refusal = b""
+        """The reply, once it is clear that this client must take nothing."""
+        self._taken: Taken | None = None
+        """By the current attempt, which may still fail."""
+        self._seen: dict[Key, Context] = {}
+        self._reply = b""
+        """With the elements, between their removal and `hand_over`."""
+        connection.block(call.pending, self)
+
+    def advance(self) -> None:
+        """Do what is due, unless an attempt is in flight."""
+        connection = self._connection
+        if self._busy or self._call.pending not in connection.blocked:
+            return
+        # An element must not wait in this node's memory behind a reply that may take any time.
+        ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
+        if (self._waited or not ready) and not self._may_take():
+            self._finish(self._refusal)
+        elif self._timed_out:
+            self._finish(self._null)
+        elif not ready:
+            self._leave_lines()
+            self._advance_later(POLL_MS)
+        elif self._turns:
+            self._attempt([self._turns[0].key])
+        elif not self._lines:
+            self._attempt(self._request.keys)
+
+    def take_turn(self, line: Line) -> None:
+        self._turns.append(line)
+        self.advance()
+
+    def wake(self) -> None:
+        self._advance_later(0)
+
+    def hand_over(self) -> None:
+        """Deliver the elements, or put them back. The connection writes this reply next, or is lost."""
+        reply, self._reply = self._reply, b""
+        if not reply:
+            if not self._connection.open:
+                self.wake()
+        elif self._may_deliver():
+            self._end_attempt()
+            self._finish(reply)
+        else:
+            self._put_back(certain=True)
+
+    def _may_deliver(self) -> bool:
+        connection = self._connection
+        if not self._refusal:
+            account = self._server.logins.rights_of(self._login)
+            self._refusal = connection.denial(self._command, self._arguments, account)
+        if not self._refusal and connection.hung_up():
+            self._refusal = self._null
+        if not self._refusal and self._waited and connection.backlogged:
+            self._refusal = _BACKLOG  # The end of the connection could be hidden behind the unread commands.
+        return not self._refusal
+
+    def _may_take(self) -> bool:
+        """A node that shuts down still delivers what it has taken, but takes no more."""
+        if self._may_deliver() and self._connection.closing:
+            self._refusal = self._null
+        return not self._refusal
+
+    def _attempt(self, keys: list[Key]) -> None:
+        self._busy = True
+        self._server.pops_in_flight += 1
+        call = self._call.fork()
+        call.resolve_ms = 0 if self._request.wanted is None else limits.PUT_BACK_MS_MAX
+        call.run(atomically(call, [*keys, *self._request.other_keys], partial(self._take, keys)), self._on_attempt)
+
+    async def _take(self, keys: list[Key], call: Call) -> Taken | None:
+        workspace = call.workspace
+        assert workspace is not None, "this is the body of a transaction"
+        self._taken = None
+        taken = await self._request.take(call, keys, self._waited)
+        if taken is None:
+            self._seen = {key: workspace.reads[key].context for key in keys}
+        elif not self._may_take():
+            raise Failed(_ENDED)
+        elif not call.spans(keys) and len(workspace.writes()) > 1:
+            raise Failed(_AGAIN)
+        self._taken = taken
+        return taken
+
+    def _on_attempt(self, result: Taken | Failure | None) -> None:
+        if isinstance(result, Taken):
+            self._leave_lines()
+            self._reply = result.reply
+            self._call.hold(len(result.reply))
+            if self._connection.open:
+                self._connection.flush_soon()
+            else:
+                self.hand_over()
+        elif result is not None and result.kind == "unknown" and self._taken and not self._may_deliver():
+            self._leave_lines()
+            self._put_back(certain=False)  # No client would learn that an element may be gone.
+        elif result is not None:
+            self._end_attempt()
+            self._on_failure(result)
+        else:
+            self._end_attempt()
+            self._wait()
+
+    def _on_failure(self, failure: Failure) -> None:
+        """A client that waits rides out a short outage, such as the loss of a replica."""
+        now_ms = self._server.clock.monotonic_ms()
+        if self._failing_since_ms is None:
+            self._failing_since_ms = now_ms
+        may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not self._taken)
+        if self._refusal:
+            self._finish(self._refusal)
+        elif failure == _AGAIN:
+            self._advance_later(0)
+        elif not (may_pass and self._waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
+            self._finish(replies.failure(failure))
+        else:
+            if self._turns:
+                self._turns.popleft().on_failed()
+            self._advance_later(0 if self._lines else POLL_MS)
+
+    def _wait(self) -> None:
+        """An attempt has found nothing."""
+        request, server = self._request, self._server
+        self._failing_since_ms = None
+        if not self._waited:
+            self._waited = True
+            keep_alive(self._connection.transport)
+            if self._ends_ms is not None:
+                left_ms = max(0.0, self._ends_ms - server.clock.monotonic_ms())
+                self._deadline = Timer(server.scheduler, left_ms, self._on_deadline)
+        if self._turns:
+            line = self._turns.popleft()
+            line.on_nothing(self._seen[line.key])
+        elif not self._lines:
+            wanted = self if request.wanted is None else request.wanted
+            self._lines = [server.database.lines.join(self, key, wanted, seen) for key, seen in self._seen.items()]
+        self.advance()
+
+    def _on_deadline(self) -> None:
+        self._timed_out = True
+        self.advance()
+
+    def _put_back(self, certain: bool) -> None:
+        if self._taken is None or self._taken.undo is None:
+            self._on_put_back(None)
+            return
+        call = self._call.fork()
+        call.account = EVERYTHING  # The user may have lost its rights since the pop.
+        call.resolve_ms = limits.PUT_BACK_MS_MAX
+        call.run(self._taken.undo(call, certain), self._on_put_back)
+
+    def _on_put_back(self, failure: Failure | None) -> None:
+        if failure is not None:
+            log.error(
+                "could not put back what %s took from %r for the client at %s: %s",
+                self._command.name.upper(),
+                b" ".join(self._command.keys(self._arguments))[:128].decode(errors="backslashreplace"),
+                self._connection.address,
+                failure.message,
+            )
+        self._end_attempt()
+        self._finish(self._refusal)
+
+    def _end_attempt(self) -> None:
+        self._busy = False
+        self._server.pops_in_flight -= 1
+
+    def _leave_lines(self) -> None:
+        lines, self._lines = self._lines, []
+        for line in lines:
+            line.remove(self)
+        while self._turns:
+            self._turns.popleft().on_left()
+
+    def _finish(self, reply: bytes) -> None:
+        connection = self._connection
+        self._leave_lines()
+        for timer in (self._deadline, self._retry):
+            if timer is not None:
+                timer.cancel()
+        del connection.blocked[self._call.pending]
+        if reply is _BACKLOG or (self._waited and self._refusal and connection.hung_up()):
+            connection.close_after_replies()
+        self._call.pending.fill(reply)
+        following = next(iter(connection.blocked.values()), None)
+        if following is not None:
+            following.wake()
+
+    def _advance_later(self, delay_ms: float) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
+        self._retry = Timer(self._server.scheduler, delay_ms, self.advance)
+
+
+def blocking(
+    name: str,
+    parse: Callable[[Call, list[bytes]], Request],
+    arguments: tuple[int, int],
+    summary: str,
+    flags: tuple[str, ...],
+    group: str,
+    keys: tuple[int, int, int] = (1, -2, 1),
+    count_at: int = 0,
+) -> Command:
+    """A blocking command. `arguments`: how many it has at least and at most. `keys`: as for `call.on_keys`."""
+
+    def checked(call: Call, given: list[bytes]) -> Request:
+        if not call.store.serves:
+            raise Failed(NOT_SERVING)
+        request = parse(call, given)
+        require_no_conflicts(call.store, [*request.keys, *request.other_keys], f"{name.upper()} needs", _WHY)
+        return request
+
+    async def without_waiting(call: Call, request: Request) -> bytes:
+        keys = [*request.keys, *request.other_keys]
+        taken = await atomically(call, keys, lambda inside: request.take(inside, request.keys, False))
+        return request.null(call.resp3) if taken is None else taken.reply
+
+    async def run(call: Call, given: list[bytes]) -> bytes:
+        return await without_waiting(call, checked(call, given))
+
+    def handler(connection: RespConnection, given: list[bytes]) -> None:
+        call = Call(connection)
+        try:
+            request = checked(call, given)
+        except Failed as error:
+            call.reply(error.failure)
+            return
+        if request.timeout_ms is None:
+            call.run(without_waiting(call, request), call.reply)
+        else:
+            BlockedClient(call, command, given, request).advance()
+
+    flags = (*flags, BLOCKING, "movablekeys") if count_at else (*flags, BLOCKING)
+    command = Command(name, handler, *arguments, summary, flags, *keys, group, True, count_at)
+    command.run = run
+    return command
