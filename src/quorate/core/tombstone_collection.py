@@ -104,6 +104,8 @@ def collectable(record: Record, horizon_ms: int) -> bool:
     """
     if record.cells:
         return collected(record, horizon_ms) is not record
+    if len(record.siblings) == 1:
+        return dead_since_ms(record.siblings[0]) < horizon_ms
     for since_ms in _dead_since_each(record.siblings):
         if since_ms < horizon_ms:
             return True
@@ -136,6 +138,8 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
     The same object if there is nothing to collect. To replace a stored record by another that this returns is always
     safe; to remove one because this returns None takes proof.
     """
+    if len(record.siblings) == 1 and not record.cells:
+        return None if dead_since_ms(record.siblings[0]) < horizon_ms else record
     since_ms = _dead_since_each(record.siblings)
     left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
     is_old = latest_time(record.cells) >> LOGICAL_BITS < horizon_ms

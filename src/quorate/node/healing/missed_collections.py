@@ -224,6 +224,7 @@ class MissedCollections:
                     return False
                 if not after:
                     break
+                await pause(self._ports, 0)
         return stamps.missed.get(partition) == stamp and view.version == version >= self._newest_ring
 
     def _old_records(self, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
@@ -231,9 +232,8 @@ class MissedCollections:
         self._storage.commits.flush()
         found: Found = {}
         size_bytes = 0
-        for key, stored in self._ports.engine.scan(
-            Space.DATA, after + b"\x00" if after else prefix, prefix_end(prefix)
-        ):
+        pairs = self._ports.engine.scan(Space.DATA, after + b"\x00" if after else prefix, prefix_end(prefix))
+        for count, (key, stored) in enumerate(pairs, start=1):
             try:
                 digest, _, body = unpack(key, stored)
                 if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
@@ -241,7 +241,7 @@ class MissedCollections:
             except DamagedRecord:
                 self._storage.records.on_damaged(key)
             size_bytes += len(stored)
-            if len(found) >= HOLDS_ENTRIES_MAX or size_bytes >= SCAN_CHUNK_BYTES:
+            if count >= HOLDS_ENTRIES_MAX or size_bytes >= SCAN_CHUNK_BYTES:
                 return found, key
         return found, b""
 

@@ -1,4 +1,4 @@
-"""The sweep: a slow walk over everything that this node stores, again and again.
+"""The sweep: a walk over everything that this node stores, again and again.
 
 It does four things with each record that it comes by.
 - It checks it against its checksum, on the disk and not in the cache. A damaged one is reported and
@@ -11,9 +11,9 @@ It does four things with each record that it comes by.
   the record once all who are hold the same or newer. Until then nothing of that key is collected. After a change of the
   ring, or of a bucket's n, that begins immediately.
 
-A pass takes as long as it takes: chunks bounded in records and bytes, a turn of the loop and a pause between them, and
-never more than background work is admitted. It begins at a partition drawn by lot, so that nodes that are often
-restarted do not always look at the same ones.
+A pass reads chunks that are bounded in records and bytes, as background work is admitted. The pauses between them
+shrink as the store grows, so that a pass takes at most half of its interval. It begins at a random partition, so that
+nodes that are often restarted do not always look at the same ones.
 
 Invariants: nothing that is stored can end it, neither a record that cannot be read nor a failing disk;
 should a bug end a pass, the next one begins all the same; it reads no record into the cache, where it would push out
@@ -25,6 +25,7 @@ and repairs that bring tombstones in; and the records have to be read now and th
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -39,20 +40,23 @@ from quorate.core.limits import (
     COLLECT_TIMEOUT_MS,
     HOLDS_ENTRIES_MAX,
     SCAN_CHUNK_BYTES,
-    SCAN_CHUNK_RECORDS,
     SCAN_RECORDS_PER_OPERATION,
+    SWEEP_CHUNK_PARTITIONS,
+    SWEEP_CHUNK_RECORDS,
     SWEEP_INTERVAL_MIN_MS,
     SWEEP_PAUSE_MS,
+    SWEEP_RECORDS_PER_S,
 )
 from quorate.core.messages import HoldsAsk, Message, Read, Status, Write
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register, pending_in
-from quorate.core.tombstone_collection import collectable
+from quorate.core.tombstone_collection import collectable, collected
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
-from quorate.node.healing.tombstone_collector import Entry, TombstoneCollector
+from quorate.node.healing.tombstone_collector import TombstoneCollector
+from quorate.node.healing.waiting_proofs import Batch, Entry
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import admission, answers, pause, run, survive
@@ -88,8 +92,11 @@ class Sweep:
         self._storage = storage
         self._filling = filling
         self._collector = collector
-        self._dead: list[Entry] = []
-        """What to propose to the collector."""
+        self._dead: list[tuple[bytes, int, int, Record]] = []
+        """(storage key, digest, size, record) of those in the current chunk that have something to collect."""
+        self._batches = {False: Batch(False), True: Batch(True)}
+        """What to propose to the collector, by whether it is dead as a whole."""
+        self._full: list[Batch] = []
         self._strays: list[Entry] = []
         self._clearing = False
         self._one_kept = self._keeping_one()
@@ -100,6 +107,9 @@ class Sweep:
         self.records = 0
         """Looked at in the pass that is under way."""
         self.records_of_last_pass = 0
+        self._size_bytes = 0
+        self.on_pass: Callable[[int], None] = lambda size_bytes: None
+        """Called after each pass with the size of all keys and records."""
 
     def start(self) -> None:
         """Sweep for as long as the node runs. A former process may have ended before all was handed over."""
@@ -117,14 +127,17 @@ class Sweep:
             "last_pass_unix_ms": self.pass_ended_ms,
             "records_of_last_pass": self.records_of_last_pass,
             "records_of_this_pass": self.records,
-            "batches_waiting": self._collector.waiting,
+            "batches_waiting": len(self._collector.waiting),
+            "records_waiting": self._collector.waiting.records,
+            "backlog": self._collector.backlog(),
             "waits_for": self._peers.names(self._collector.waits_for()),
         }
 
     def interval_ms(self) -> float:
         """From the beginning of one pass to that of the next."""
         options = self._ports.options
-        return options.sweep_interval_ms or max(SWEEP_INTERVAL_MIN_MS, options.grace_ms // 8)
+        gentle_ms = min(options.collect_quiet_ms, 1000 * self.records_of_last_pass / SWEEP_RECORDS_PER_S)
+        return options.sweep_interval_ms or max(SWEEP_INTERVAL_MIN_MS, options.grace_ms // 8, gentle_ms)
 
     async def _for_ever(self) -> None:
         await pause(self._ports, self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random()))
@@ -138,87 +151,116 @@ class Sweep:
     async def sweep_once(self) -> None:
         """One pass over everything. A failing disk ends it early, and is reported."""
         partitions = self._view.ring.partitions
-        first = self._ports.rng.below(partitions).to_bytes(2, "big")
-        self.records = 0
+        first = self._ports.rng.below(partitions)
+        self.records = self._size_bytes = 0
+
+        def pause_ms(count: int, reached: int) -> float:
+            expected = max(self.records_of_last_pass, self.records * partitions / ((reached - first) % partitions + 1))
+            return count * min(SWEEP_PAUSE_MS / SWEEP_CHUNK_RECORDS, self.interval_ms() / 2 / max(1, expected))
+
         try:
-            await self._walk(first, partitions.to_bytes(2, "big"))
-            await self._walk(b"", first)
-            await self._propose(1)
+            await self._walk(first.to_bytes(2, "big"), partitions.to_bytes(2, "big"), pause_ms)
+            await self._walk(bytes(2), first.to_bytes(2, "big"), pause_ms)
         except StorageError as error:
-            self._dead.clear()
             self._strays.clear()
             log.error("cannot read all stored records: %s", error)
             return
+        for whole in (False, True):
+            self._close_batch(whole)
+        await self._propose()
         self.passes += 1
         self.pass_ended_ms = self._ports.clock.wall_ms()
         self.records_of_last_pass = self.records
+        self._collector.on_pass_ended()
+        self.on_pass(self._size_bytes)
 
-    async def _walk(self, start: bytes, end: bytes) -> None:
-        """Go through the storage keys start ≤ key < end."""
-        while not self._stopped:
-            count, last = self._chunk(start, end)
-            self.records += count
-            await admission(self._ports, self._load.background, 1 + count // SCAN_RECORDS_PER_OPERATION)
-            await self._propose(COLLECT_BATCH_ENTRIES)
+    async def _walk(self, start: bytes, end: bytes, pause_ms: Callable[[int, int], float] | None = None) -> None:
+        """Go through the storage keys start ≤ key < end.
+
+        For a pass, `pause_ms(records, partition)` gives the pause after each chunk. Other walks have none.
+        """
+        while start < end and not self._stopped:
+            partition = start[0] << 8 | start[1]
+            upto = min(end, (partition + SWEEP_CHUNK_PARTITIONS).to_bytes(2, "big"))
+            count, size_bytes, last = self._chunk(start, upto)
+            if pause_ms is not None:
+                self.records += count
+                self._size_bytes += size_bytes
+            await admission(self._ports, self._load.background, min(count, 1))
+            await self._propose()
             strays, self._strays = self._strays, []
             if strays:
                 await self._hand_over(strays)
-            if not last:
-                return
-            start = last + b"\x00"
-            await pause(self._ports, SWEEP_PAUSE_MS)
+            start = last + b"\x00" if last else upto
+            await pause(self._ports, pause_ms(count, partition) if pause_ms is not None else 0)
 
-    async def _propose(self, entries_min: int) -> None:
-        """Have the collector take what is dead, if it is this much."""
-        if len(self._dead) >= entries_min:
-            dead, self._dead = self._dead, []
-            await self._collector.prove(dead)
+    async def _propose(self) -> None:
+        while self._full and not self._stopped:
+            await self._collector.propose(self._full.pop(0))
 
-    def _chunk(self, start: bytes, end: bytes) -> tuple[int, bytes]:
-        """(records looked at, the last of them or empty if that was the end). Raises `StorageError`."""
+    def _chunk(self, start: bytes, end: bytes) -> tuple[int, int, bytes]:
+        """(records looked at, their size, the last of them or empty if that was the end). Raises `StorageError`."""
         self._storage.commits.flush()
         horizon_ms = self._collector.horizon_ms()
         count = size_bytes = 0
+        last = b""
+        self._dead = []
         for key, stored in self._ports.engine.scan(Space.DATA, start, end):
             count += 1
-            size_bytes += len(stored)
-            full = self._look_at(key, stored, horizon_ms)
-            if full or count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                return count, key
-        return count, b""
+            size_bytes += len(key) + len(stored)
+            self._look_at(key, stored, horizon_ms)
+            if count >= SWEEP_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                last = key
+                break
+        if self._dead:
+            self._add_to_batches(horizon_ms)
+        return count, size_bytes, last
 
-    def _look_at(self, key: bytes, stored: bytes, horizon_ms: int) -> bool:
-        """Check one record and note what is to be done with it. True if a batch is full."""
+    def _add_to_batches(self, horizon_ms: int) -> None:
+        """Add the dead records of a chunk, except those that an earlier pass has proposed."""
+        dead, self._dead = self._dead, []
+        waiting = self._collector.waiting_between(dead[0][0], dead[-1][0])
+        overdue_ms = horizon_ms - int(2 * (self.interval_ms() + self._ports.options.collect_quiet_ms))
+        for key, digest, size_bytes, record in dead:
+            if digest in waiting:
+                continue
+            batch = self._batches[collected(record, horizon_ms) is None]
+            batch.entries.append((key, digest))
+            batch.horizon_ms = max(batch.horizon_ms, horizon_ms)
+            batch.size_bytes += size_bytes
+            batch.overdue += collectable(record, overdue_ms)
+            if len(batch.entries) >= COLLECT_BATCH_ENTRIES or batch.size_bytes >= SCAN_CHUNK_BYTES:
+                self._close_batch(batch.whole)
+
+    def _close_batch(self, whole: bool) -> None:
+        if self._batches[whole].entries:
+            self._full.append(self._batches[whole])
+            self._batches[whole] = Batch(whole)
+
+    def _look_at(self, key: bytes, stored: bytes, horizon_ms: int) -> None:
+        """Check one record and note what is to be done with it."""
         try:
             digest, _, body = unpack(key, stored)
         except DamagedRecord:
             self._storage.records.on_damaged(key)
             if self._drops(key):
                 self._storage.records.remove_damaged(key)  # No exchange looks at this partition any more.
-            return False
+            return
         try:
             bucket, placement = self._placed(key)
             if not placement.stores:
-                if not self._drops(key):
-                    return False
-                self._strays.append((key, digest))
-                return len(self._strays) >= COLLECT_BATCH_ENTRIES
-            if bucket.serialised and pending_in(body) is not None:
+                if self._drops(key):
+                    self._strays.append((key, digest))
+            elif bucket.serialised and pending_in(body) is not None:
                 self._storage.registers.note_pending(key, body)
-                return False
-            if self._view.ring.transition is not None:
-                return False
-            if placement.keepers[0] != self._ports.number:
-                return False
-            if not self._is_over(key, bucket, decode_record(body), horizon_ms):
-                return False
+            elif placement.keepers[0] == self._ports.number and self._view.ring.transition is None:
+                record = decode_record(body)
+                if self._is_over(key, bucket, record, horizon_ms):
+                    self._dead.append((key, digest, len(stored), record))
         except (msgspec.DecodeError, IndexError):
             # Whole by its checksum, so it was stored like this: reported, left as it is, and passed over.
             self._ports.count("records_unreadable")
             log.error("a stored record is whole and cannot be read (key %r)", key)
-            return False
-        self._dead.append((key, digest))
-        return len(self._dead) >= COLLECT_BATCH_ENTRIES
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
         """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""

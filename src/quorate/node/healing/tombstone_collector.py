@@ -12,9 +12,10 @@ records hold something dead since before the horizon, in batches.
 3. Then all replicas remove what is dead, from each record that is still the same. Whoever misses that keeps something
    dead, which spreads at worst as that, and is collected later.
 
-A proof is kept in memory only: a restart forgets it, and the next sweep begins anew. A member that cannot be reached,
-is fenced, lags, is being filled, or whose clock is behind, prevents collections and nothing else; so does a change of
-the members that is under way.
+Many batches are under way at a time, so the rate depends neither on the round trip nor on the quiet time. A proof is
+kept in memory only (`waiting_proofs`): a restart forgets it, and the next sweep begins anew. A member that cannot be
+reached, is fenced, lags, is being filled, or whose clock is behind, prevents collections and nothing else; so does a
+change of the members that is under way.
 
 Invariants: mints no versions; removes no record without the proof of all members; everything is bounded.
 """
@@ -22,18 +23,22 @@ Invariants: mints no versions; removes no record without the proof of all member
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any
 
 import msgspec
 
-from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.errors import StorageError
 from quorate.core.limits import (
     COLLECT_ATTEMPTS_MAX,
-    COLLECT_BATCHES_PROVEN_MAX,
+    COLLECT_BATCHES_IN_FLIGHT_MAX,
     COLLECT_ENTRIES_MAX,
+    COLLECT_PROOFS_REMEMBERED_AT_LEVEL_1,
     COLLECT_PROOFS_REMEMBERED_MAX,
+    COLLECT_READS_MAX,
     COLLECT_TIMEOUT_MS,
+    COLLECT_WAITING_BYTES_MAX,
     IN_FLIGHT_REQUESTS_MAX,
 )
 from quorate.core.messages import Collect, CollectAsk, CollectReply, Message, Status
@@ -41,20 +46,22 @@ from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.registers import pending_in
 from quorate.core.tombstone_collection import collectable, collected
 from quorate.node.fence import Fence
+from quorate.node.healing.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
 from quorate.node.load import Load
 from quorate.node.peers.gather import Answers
 from quorate.node.peers.peers import Peers
-from quorate.node.peers.steps import Wait, admission, answers, pause, run
+from quorate.node.peers.steps import Wait, admission, answers, pause, run, survive
 from quorate.node.ports import Ports
+from quorate.node.storage.record_cache import Stored
 from quorate.node.storage.storage import Storage
-from quorate.node.view import ClusterView
+from quorate.node.view import BucketView, ClusterView
 
 log = logging.getLogger(__name__)
 
-Entry = tuple[bytes, int]
-"""(storage key, digest of the record there)"""
-
 _ROOM_INTERVAL_MS = 1_000.0
+_FLIGHT_INTERVAL_MS = 20.0
+_REMEMBERED_QUIET_TIMES = 10
+"""A second question that has not come after this many quiet times will not come."""
 _RETRY_INTERVAL_MS = 1_000.0
 _TIMER_TOLERANCE_MS = 5.0
 """A loop may run a timer this much early."""
@@ -62,14 +69,23 @@ _QUIET_SHARE = 0.95
 """Of the quiet time, by a member's own clock: monotonic clocks do not run equally fast."""
 
 
-class Proof(msgspec.Struct, frozen=True, gc=False):
-    """A batch that all members have confirmed once; they are asked again at `due_ms` (monotonic)."""
+class _InFlight:
+    """Coroutines that run side by side, in a bounded number."""
 
-    ring_version: int
-    horizon_ms: int
-    stamp: int
-    entries: list[Entry]
-    due_ms: float
+    def __init__(self, ports: Ports) -> None:
+        self._ports = ports
+        self.count = 0
+
+    async def room(self) -> None:
+        while self.count >= COLLECT_BATCHES_IN_FLIGHT_MAX:
+            await pause(self._ports, _FLIGHT_INTERVAL_MS)
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self.count += 1
+        survive(self._ports, coroutine).start(self._ended)
+
+    def _ended(self, _: None) -> None:
+        self.count -= 1
 
 
 class TombstoneCollector:
@@ -93,8 +109,13 @@ class TombstoneCollector:
         self._load = load
         self._storage = storage
         self._guests = guests
-        self._proven: deque[Proof] = deque()
-        self._confirmed_ms: dict[tuple[int, int], float] = {}
+        self.waiting = WaitingProofs()
+        self._first_questions = _InFlight(ports)
+        self._second_questions = _InFlight(ports)
+        self._maturing = False
+        self._stuck = self._stuck_in_last_pass = 0
+        """Overdue records for which there was no proof."""
+        self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
         """(member that asked, stamp) → when this node confirmed it the first time (monotonic)."""
         self._prevented_by: list[int] = []
         """Members without whose word the last collection that was tried did not take place."""
@@ -113,12 +134,16 @@ class TombstoneCollector:
         To ask all the same would do harm: the others would write down a collection that did not take place, and a
         member that was set back meanwhile would take it for one that it had missed.
         """
-        self._proven.clear()
+        self._stuck += self.waiting.overdue
+        self.waiting = WaitingProofs()
 
-    @property
-    def waiting(self) -> int:
-        """Batches that are proven once and wait for their time."""
-        return len(self._proven)
+    def backlog(self) -> int:
+        """About how many records should have been removed by now, of those whose first replica this node is."""
+        return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
+
+    def on_pass_ended(self) -> None:
+        """The sweep has proposed again whatever had no proof before."""
+        self._stuck_in_last_pass, self._stuck = self._stuck, 0
 
     def waits_for(self) -> list[int]:
         """Members that have to come back, or to be replaced or removed, before anything can be collected."""
@@ -126,45 +151,76 @@ class TombstoneCollector:
 
     # --- the first replica ---
 
-    async def prove(self, entries: list[Entry]) -> None:
-        """Ask all members about `entries`, which this node holds; what all confirm is collected in due time.
+    def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
+        """Digests of records between these storage keys that need not be proposed again."""
+        return self.waiting.digests_between(lowest, highest, self._view.version)
 
-        Waits while too many proofs wait for their time. Raises `StorageError`.
+    async def propose(self, batch: Batch) -> None:
+        """Begin to ask all members about records that this node holds; what all confirm is collected in due time.
+
+        Waits while too many batches are under way.
         """
-        assert 0 < len(entries) <= COLLECT_ENTRIES_MAX
-        while len(self._proven) >= COLLECT_BATCHES_PROVEN_MAX:
+        assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
+        while not self._has_room():
             await pause(self._ports, _ROOM_INTERVAL_MS)
         await admission(self._ports, self._load.background, 1)
+        await self._first_questions.room()
+        self._first_questions.start(self._prove(batch))
+
+    def _has_room(self) -> bool:
+        """Every member must remember the batches of all members."""
+        is_new = self._view.metadata.level > 1
+        remembered = COLLECT_PROOFS_REMEMBERED_MAX if is_new else COLLECT_PROOFS_REMEMBERED_AT_LEVEL_1
+        share = max(1, remembered // (1 + len(self._view.other_numbers)))
+        batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
+        return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
+
+    async def _prove(self, batch: Batch) -> None:
         horizon_ms = self.horizon_ms()
-        stamp = self._storage.stamps.next_stamp(_partitions(entries), self._view.ring.last_number, horizon_ms)
-        proven = await self._confirmed_by_all(entries, self._view.version, horizon_ms, stamp, again=False)
+        stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
+        # If the clock was set back since the sweep looked, the records may not be dead by this horizon.
+        whole = batch.whole and batch.horizon_ms <= horizon_ms and self._view.metadata.level > 1
+        terms = Terms(self._view.version, horizon_ms, stamp, whole)
+        try:
+            proven = await self._confirmed_by_all(batch.entries, terms, again=False)
+        except StorageError as error:
+            log.error("tombstones and expired values could not be collected: %s", error)
+            return
+        overdue = min(batch.overdue, len(proven))
+        self._stuck += batch.overdue - overdue
         if not proven:
             self._ports.count("collections_without_proof")
             return
         quiet_ms = self._ports.options.collect_quiet_ms
-        due_ms = self._ports.clock.monotonic_ms() + quiet_ms
-        self._proven.append(Proof(self._view.version, horizon_ms, stamp, proven, due_ms))
+        self.waiting.add(Proof(terms, proven, overdue, self._ports.clock.monotonic_ms() + quiet_ms))
         self._ports.scheduler.call_later(quiet_ms, self._mature)
 
-    async def _confirmed_by_all(
-        self, entries: list[Entry], version: int, horizon_ms: int, stamp: int, again: bool
-    ) -> list[Entry]:
+    def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
+        """Members tell this node's batches apart by their stamps, and several may begin in one millisecond."""
+        stamp = self._storage.stamps.next_stamp(partitions, self._view.ring.last_number, horizon_ms)
+        while (self._ports.number, stamp) in self._confirmed_ms:
+            stamp += 1
+        return stamp
+
+    async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
         """Those of `entries` that every member has confirmed, this one included. Raises `StorageError`."""
-        others = self._others()
+        others, version = self._others(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
         if out_of_reach or self._fence.broken or self._view.version != version:
             self._prevented_by = out_of_reach
             return []
 
         def question(number: int) -> CollectAsk:
-            return CollectAsk(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, stamp, again)
+            horizon_ms, stamp = terms.horizon_ms, terms.stamp
+            return CollectAsk(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, stamp, again, terms.whole)
 
         own = self._consider(self._ports.number, question(0))
         if own.status != Status.OK or not own.places:
             return []
         found = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
         self._prevented_by = [member for member in others if member not in found or found[member].status != Status.OK]
-        self._storage.stamps.heard(_partitions(entries), max((reply.latest_ms for reply in found.values()), default=0))
+        if latest_ms := max((reply.latest_ms for reply in found.values()), default=0):
+            self._storage.stamps.heard(partitions_of(entries), latest_ms)
         places = own.places
         for member in others:
             confirmed = _confirmed(found, member)
@@ -177,25 +233,41 @@ class TombstoneCollector:
 
     def _mature(self) -> None:
         """Ask again about the batches whose time has come."""
-        now_ms = self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS
-        while self._proven and self._proven[0].due_ms <= now_ms:
-            run(self._collect(self._proven.popleft()), lambda _: None)
+        if not self._maturing:
+            self._maturing = True
+            run(self._ask_again(), lambda _: None)
+
+    async def _ask_again(self) -> None:
+        """One batch in each turn of the loop."""
+        while self._is_due():
+            await admission(self._ports, self._load.background, 1)
+            await self._second_questions.room()
+            self._ports.scheduler.call_soon(self._collect_oldest)  # An error in one batch must not end this loop.
+            await pause(self._ports, 0)
+        self._maturing = False
+
+    def _collect_oldest(self) -> None:
+        if self._is_due():
+            self._second_questions.start(self._collect(self.waiting.take()))
+
+    def _is_due(self) -> bool:
+        return self.waiting.is_due(self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS)
 
     async def _collect(self, proof: Proof) -> None:
-        await admission(self._ports, self._load.background, len(proof.entries))
-        version, horizon_ms = proof.ring_version, proof.horizon_ms
+        version, horizon_ms, whole = proof.terms.ring_version, proof.terms.horizon_ms, proof.terms.whole
         try:
-            entries = await self._confirmed_by_all(proof.entries, version, horizon_ms, proof.stamp, again=True)
+            entries = await self._confirmed_by_all(proof.entries(), proof.terms, again=True)
             if not entries or self._fence.broken or self._view.version != version:
                 self._ports.count("collections_given_up")
+                self._stuck += proof.overdue
                 return
-            self._remove(entries, horizon_ms)
+            self._remove(entries, horizon_ms, whole)
         except StorageError as error:
             log.error("tombstones and expired values could not be collected: %s", error)
             return
 
         def order(number: int) -> Message:
-            return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries)
+            return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, whole)
 
         silent = [member for member in self._replicas(entries) if member != self._ports.number]
         for attempt in range(COLLECT_ATTEMPTS_MAX):
@@ -209,7 +281,7 @@ class TombstoneCollector:
 
     def _replicas(self, entries: Sequence[Entry]) -> list[int]:
         """Who may have to remove any of these."""
-        return list(dict.fromkeys(home for key, _ in entries for home in self._view.placement_of(key).keepers))
+        return list(dict.fromkeys(member for _, replicas, _ in self._runs(entries) for member in replicas))
 
     def _synced(self) -> Wait[bool]:
         """Everything that this node has stored so far is on its disk, or False."""
@@ -236,7 +308,7 @@ class TombstoneCollector:
 
     def _consider(self, member: int, message: CollectAsk) -> CollectReply:
         """This node's answer, which counts once all that it has written is synced. Raises `StorageError`."""
-        partitions, stamp = _partitions(message.entries), message.stamp
+        partitions, stamp = partitions_of(message.entries), message.stamp
         now_ms = self._ports.clock.monotonic_ms()
         if self._guests():
             return CollectReply(message.id, Status.NOT_READY, [])
@@ -248,22 +320,27 @@ class TombstoneCollector:
                 return CollectReply(message.id, Status.NOT_READY, [])
         elif not self._storage.stamps.may_confirm(partitions, stamp):
             return CollectReply(message.id, Status.NOT_READY, [], self._storage.stamps.latest_ms(partitions))
-        places = self._confirmable(message.entries, message.horizon_ms)
+        places = self._confirmable(message.entries, message.horizon_ms, message.whole)
         if places and message.again:
             self._storage.stamps.conclude(partitions, stamp)
         elif places:
             self._storage.stamps.confirm(partitions, stamp)
-            self._confirmed_ms[member, stamp] = now_ms
-            if len(self._confirmed_ms) > COLLECT_PROOFS_REMEMBERED_MAX:
-                del self._confirmed_ms[next(iter(self._confirmed_ms))]
+            self._remember(member, stamp, now_ms)
         return CollectReply(message.id, Status.OK, places)
+
+    def _remember(self, member: int, stamp: int, now_ms: float) -> None:
+        remembered = self._confirmed_ms
+        remembered[member, stamp] = now_ms
+        oldest_ms = now_ms - _REMEMBERED_QUIET_TIMES * self._ports.options.collect_quiet_ms
+        while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
+            remembered.popitem(last=False)
 
     def on_collect(self, member: int, message: Collect, age_ms: float) -> None:
         """Remove what all members have confirmed, wherever this one still holds it."""
         if not self._admits(member, message, age_ms):
             return
         try:
-            places = self._remove(message.entries, message.horizon_ms)
+            places = self._remove(message.entries, message.horizon_ms, message.whole)
         except StorageError:
             self._ports.transport.send(member, CollectReply(message.id, Status.FENCED, []))
             return
@@ -295,63 +372,79 @@ class TombstoneCollector:
             return False
         return True
 
-    def _confirmable(self, entries: Sequence[Entry], horizon_ms: int) -> list[int]:
+    def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
         """The places of those of which this node holds what it should: as a replica the record as it is said to be,
         with something to collect; otherwise nothing; and no hint in either case. Raises `StorageError`."""
-        places = []
-        for place, (key, digest) in enumerate(entries):
-            if self._ports.number in self._view.placement_of(key).keepers:
-                record = self._read(key, digest)
-                confirmed = record is not None and collectable(record, horizon_ms)
-            else:
-                confirmed = self._storage.commits.get(key) is None
-            if confirmed and not self._storage.hints.holds(key):
-                places.append(place)
-        return places
+        places: list[int] = []
+        for bucket, replicas, run_of_places in self._runs(entries):
+            if self._ports.number not in replicas:
+                found = self._storage.commits.get_many([entries[place][0] for place in run_of_places])
+                places += [place for place, stored in zip(run_of_places, found, strict=True) if stored is None]
+                continue
+            for place, stored in self._unchanged(entries, run_of_places, bucket):
+                if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
+                    places.append(place)
+        hints = self._storage.hints
+        return [place for place in places if not hints.holds(entries[place][0])] if hints.by_home else places
 
-    def _remove(self, entries: Sequence[Entry], horizon_ms: int) -> list[int]:
+    def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
         """Collect from those that this node holds as they are said to be: their places. Raises `StorageError`."""
         done: list[int] = []
-        for place, (key, digest) in enumerate(entries):
-            record = self._read(key, digest) if self._ports.number in self._view.placement_of(key).keepers else None
-            if record is None:
+        remove = self._storage.records.remove_read
+        for bucket, replicas, run_of_places in self._runs(entries):
+            if self._ports.number not in replicas:
                 continue
-            left = collected(record, horizon_ms)
-            if left is record or (left is not None and self._view.bucket_of(key).serialised):
-                continue  # A register goes as a whole.
-            done.append(place)
-            self._ports.count(
-                "siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0)
-            )
-            if left is not None:
-                self._storage.records.replace_collected(key, digest, encode_record(left), _ignore, None)
-            elif self._removed(key, digest):
-                self._ports.count("records_collected")
+            found = self._unchanged(entries, run_of_places, bucket)
+            if whole and not bucket.serialised:
+                # A key that is named twice must not leave the hash tree twice.
+                for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
+                    remove(key, stored, _ignore, None)
+                    done.append(place)
+                self._ports.count("records_collected", len(found))
+                self._ports.count("siblings_collected", len(found))
+            else:
+                done += [place for place, one in found if self._shrink(entries[place][0], one, bucket, horizon_ms)]
         return done
 
-    def _removed(self, key: bytes, digest: int) -> bool:
-        storage = self._storage
-        records = storage.registers if self._view.bucket_of(key).serialised else storage.records
-        return records.remove(key, digest, _ignore, None)
+    def _shrink(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
+        """Remove what is dead from one record. False if that is nothing."""
+        record, storage = _decoded(stored), self._storage
+        if record is None:
+            return False
+        left = collected(record, horizon_ms)
+        if left is record or (left is not None and bucket.serialised):
+            return False  # A register goes as a whole.
+        self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
+        if left is not None:
+            storage.records.replace_collected(key, stored[0], encode_record(left), _ignore, None)
+        elif (storage.registers if bucket.serialised else storage.records).remove(key, stored[0], _ignore, None):
+            self._ports.count("records_collected")
+        return True
 
-    def _read(self, key: bytes, digest: int) -> Record | None:
-        """The record under `key` if it is whole, has this digest, and no transaction needs it."""
-        try:
-            stored = self._storage.records.read(key)
-        except DamagedRecord:
-            return None
-        if stored is None or stored[0] != digest:
-            return None
-        if self._view.bucket_of(key).serialised and pending_in(stored[2]) is not None:
-            return None
-        try:
-            return decode_record(stored[2])
-        except msgspec.DecodeError:
-            return None
+    def _runs(self, entries: Sequence[Entry]) -> Iterator[tuple[BucketView, tuple[int, ...], range]]:
+        """(bucket, replicas, places) of each run of entries that share their partition and bucket."""
+        first = 0
+        while first < len(entries):
+            key = entries[first][0]
+            prefix, end, limit = key[: 3 + key[2]], first + 1, min(len(entries), first + COLLECT_READS_MAX)
+            while end < limit and entries[end][0].startswith(prefix):
+                end += 1
+            bucket = self._view.bucket_of(key)
+            yield bucket, bucket.placement_of(key).keepers, range(first, end)
+            first = end
+
+    def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
+        """The records at these places that are intact, have the given digest, and that no transaction needs."""
+        read = self._storage.records.read_many([entries[place][0] for place in places])
+        found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
+        return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
 
 
-def _partitions(entries: Iterable[Entry]) -> list[int]:
-    return list(dict.fromkeys(int.from_bytes(key[:2], "big") for key, _ in entries))
+def _decoded(stored: Stored) -> Record | None:
+    try:
+        return decode_record(stored[2])
+    except msgspec.DecodeError:
+        return None
 
 
 def _confirmed(confirmations: Answers, member: int) -> frozenset[int]:

@@ -6,12 +6,11 @@ from typing import Any
 
 from quorate.core.limits import COLLECT_ENTRIES_MAX
 from quorate.core.record import TOMBSTONE, Record, decode_record, encode_record
-from quorate.node.healing import tombstone_collector
+from quorate.node.healing import sweep, tombstone_collector
 from quorate.node.healing.missed_collections import MissedCollections
 from quorate.node.healing.tombstone_collector import TombstoneCollector
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.storage import records
-from quorate.node.storage.records import RecordStore
 from quorate_testing.sim.faults import DAYS
 from quorate_testing.sim.faults.kinds import SET_BACK
 from quorate_testing.sim.mutants.patches import Patches
@@ -73,16 +72,26 @@ def collection_before_grace_is_over(patches: Patches) -> None:
 
 @mutant("A key is removed with its old tombstone, even if it was written again.", ("G", "D"), _DAYS, _WHY)
 def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
-    def read(self: Any, key: bytes, digest: int) -> Record | None:
-        stored = self._storage.records.read(key)
-        return None if stored is None else decode_record(stored[2])
+    def unchanged(self: Any, entries: Any, places: range, bucket: Any) -> list[tuple[int, Any]]:
+        read = self._storage.records.read_many([entries[place][0] for place in places])
+        return [(place, stored) for place, stored in zip(places, read, strict=True) if stored is not None]
 
-    def remove(self: Any, key: bytes, digest: int, callback: Any, argument: Any) -> Any:
-        return genuine(self, key, self.read(key)[0], callback, argument)
-
-    patches.replace(TombstoneCollector, "_read", read)
-    genuine = patches.replace(RecordStore, "remove", remove)
+    patches.replace(TombstoneCollector, "_unchanged", unchanged)
     patches.replace(tombstone_collector, "collected", lambda record, horizon_ms: None)
+
+
+@mutant("A record with one dead sibling is removed as a whole.", ("G", "D"), _DAYS, _WHY)
+def every_batch_counts_as_dead_as_a_whole(patches: Patches) -> None:
+    patches.replace(sweep, "collected", lambda record, horizon_ms: None)
+
+
+@mutant("A batch that is dead as a whole is confirmed without a look at the store.", ("G", "Z"), _DAYS, _WHY)
+def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
+    def confirmable(self: Any, entries: Any, horizon_ms: int, whole: bool = False) -> Any:
+        return list(range(len(entries))) if whole else genuine(self, entries, horizon_ms)
+
+    genuine = patches.replace(TombstoneCollector, "_confirmable", confirmable)
+    stop_comparing(patches)
 
 
 @mutant("Tombstones are removed without asking unreachable members.", ("G", "Z"), _DAYS, _WHY)

@@ -1,0 +1,121 @@
+"""Batches of dead records that all members have confirmed once, and that wait for the second question.
+
+Every key that dies waits here for three minutes, so this queue limits the rate of removal. Batches are compressed:
+neighbouring keys have much in common, and a key then takes about 20 bytes instead of 200.
+
+Rejected: one proof for a whole range of keys, by the sum of its dead records. It needs no queue, but each replica would
+read and decode the live records too, and a single key that is written again would void the proof for all.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import deque
+from typing import Final
+
+import msgspec
+
+Entry = tuple[bytes, int]
+"""(storage key, digest of the record there)"""
+
+_PROOF_BYTES: Final = 500
+_PARTITION_BYTES: Final = 50
+"""What Python takes for a proof beside its entries, and for each of its partitions."""
+_decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
+
+
+class Batch:
+    """Records that the sweep proposes together."""
+
+    __slots__ = ("entries", "horizon_ms", "overdue", "size_bytes", "whole")
+
+    def __init__(self, whole: bool) -> None:
+        self.whole = whole
+        """All of them are dead as a whole."""
+        self.horizon_ms = 0
+        """The latest horizon by which the sweep judged one of them."""
+        self.entries: list[Entry] = []
+        self.overdue = 0
+        """How many should have been removed by now."""
+        self.size_bytes = 0
+
+
+class Terms(msgspec.Struct, frozen=True, gc=False):
+    """What both questions about a batch, and its removal, have in common."""
+
+    ring_version: int
+    horizon_ms: int
+    stamp: int
+    whole: bool
+
+
+class Proof:
+    """A batch that all members have confirmed once. They are asked again at `due_ms` (monotonic)."""
+
+    __slots__ = ("_packed", "count", "due_ms", "highest", "lowest", "overdue", "partitions", "terms")
+
+    def __init__(self, terms: Terms, entries: list[Entry], overdue: int, due_ms: float) -> None:
+        self.terms = terms
+        self.overdue = overdue
+        self.due_ms = due_ms
+        self.count = len(entries)
+        self.lowest, self.highest = min(entries)[0], max(entries)[0]
+        self.partitions = partitions_of(entries)
+        self._packed = zlib.compress(msgspec.msgpack.encode(entries), 1)
+
+    def entries(self) -> list[Entry]:
+        return _decode(zlib.decompress(self._packed))
+
+    @property
+    def size_bytes(self) -> int:
+        return _PROOF_BYTES + len(self._packed) + _PARTITION_BYTES * len(self.partitions)
+
+
+class WaitingProofs:
+    """First in, first out. The caller bounds it by `size_bytes` and its length."""
+
+    def __init__(self) -> None:
+        self._proofs: deque[Proof] = deque()
+        self._by_partition: dict[int, list[Proof]] = {}
+        self.size_bytes = 0
+        self.records = 0
+        self.overdue = 0
+
+    def __len__(self) -> int:
+        return len(self._proofs)
+
+    def add(self, proof: Proof) -> None:
+        self._proofs.append(proof)
+        for partition in proof.partitions:
+            self._by_partition.setdefault(partition, []).append(proof)
+        self._count(proof, 1)
+
+    def is_due(self, now_ms: float) -> bool:
+        return bool(self._proofs) and self._proofs[0].due_ms <= now_ms
+
+    def take(self) -> Proof:
+        """Remove and return the oldest."""
+        proof = self._proofs.popleft()
+        for partition in proof.partitions:
+            del self._by_partition[partition][0]
+        self._count(proof, -1)
+        return proof
+
+    def digests_between(self, lowest: bytes, highest: bytes, ring_version: int) -> set[int]:
+        """The digests of all records from the storage key `lowest` to `highest` that wait, and of some near them."""
+        found = {
+            proof: None
+            for partition in range(int.from_bytes(lowest[:2], "big"), int.from_bytes(highest[:2], "big") + 1)
+            for proof in self._by_partition.get(partition, ())
+            if proof.lowest <= highest and lowest <= proof.highest and proof.terms.ring_version == ring_version
+        }
+        return {digest for proof in found for _, digest in proof.entries()}
+
+    def _count(self, proof: Proof, sign: int) -> None:
+        self.size_bytes += sign * proof.size_bytes
+        self.records += sign * proof.count
+        self.overdue += sign * proof.overdue
+
+
+def partitions_of(entries: list[Entry]) -> list[int]:
+    return [int.from_bytes(prefix, "big") for prefix in dict.fromkeys([key[:2] for key, _ in entries])]
