@@ -194,3 +194,11 @@ def test_what_is_refused() -> None:
     assert [reply.kind for reply in replies if isinstance(reply, Failure)] == ["overloaded"]
     cluster.world.run(100)
     assert len(replies) == RESTORE_BATCHES_MAX + 1
+
+
+def test_a_voting_region_of_one_node_can_be_restored_into() -> None:
+    defaults = BucketProperties(conflicts="none", strict=True)
+    new = SmallCluster(4, defaults=defaults, regions=("eu", "us", "us", "us"))
+    new.world.run(3_000)
+    assert isinstance(restore(new, [(b"b", b"k", RECORD)], 2), Admin)
+    assert new.values(3, b"k") == [b"v"]

@@ -232,7 +232,10 @@ class _Restored:
         self.record = record if body is restored[2] else decode_record(body)
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
-        """Do W replicas of each side have it?"""
+        """True if W replicas of each side have it, or all of them in a region with fewer nodes."""
         sides = self.placement.sides or (self.placement.homes,)
         needed = self.bucket.needed(self.bucket.w, self.placement)
-        return all(sum(number in members for number in side) >= w for side, w in zip(sides, needed, strict=True))
+        return all(
+            sum(number in members for number in side) >= min(w, len(side))
+            for side, w in zip(sides, needed, strict=True)
+        )
