@@ -43,14 +43,17 @@ LIST: Final = b"p"
 LIST_MIDDLE: Final = 1 << 63
 """Where a list begins. It grows from there to both sides, in places of 8 bytes."""
 SET: Final = b"s"
+STREAM: Final = b"x"
+"""Only in `conflicts=none` buckets, from feature level 2. `data.types.streams.stored` explains the names."""
 SORTED_SET: Final = b"z"
-COLLECTIONS: Final = (HASH, HYPERLOGLOG, LIST, SET, SORTED_SET)
+COLLECTIONS: Final = (HASH, HYPERLOGLOG, LIST, SET, STREAM, SORTED_SET)
 TYPE_NAMES: Final = {
     COUNTER: "string",
     HASH: "hash",
     HYPERLOGLOG: "string",
     LIST: "list",
     SET: "set",
+    STREAM: "stream",
     SORTED_SET: "zset",
 }
 """As Redis's TYPE has them."""
@@ -60,6 +63,7 @@ _CALLED: Final = {
     HYPERLOGLOG: "a HyperLogLog",
     LIST: "a list",
     SET: "a set",
+    STREAM: "a stream",
     SORTED_SET: "a sorted set",
 }
 """As errors name them."""

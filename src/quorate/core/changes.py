@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, score_in
+from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
 from quorate.core.limits import CHANGES_MAX
 from quorate.core.ranges import Amount, Body
 from quorate.core.record_types import CellName, CellValue
@@ -104,4 +104,4 @@ def _is_possible(change: Change) -> bool:
         return kind in (COUNTER, HASH) and isinstance(value, int | float)
     if kind == EXPIRY:
         return isinstance(value, int)
-    return value is None if kind == SET else kind in (HASH, HYPERLOGLOG, LIST) and isinstance(value, bytes)
+    return value is None if kind == SET else kind in (HASH, HYPERLOGLOG, LIST, STREAM) and isinstance(value, bytes)
