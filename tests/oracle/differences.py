@@ -50,13 +50,13 @@ DIFFERENCES = [
         conditional=True,
     ),
     Difference(
-        "streams, bitmaps, geospatial indexes",
+        "streams, geospatial indexes",
         """
         XADD key * value value
-        SETBIT key 1 1
         GEOADD key 1 1 value
         """,
     ),
+    Difference("[bitmaps](#bitmaps)", "SETBIT key 1 1\nBITFIELD key INCRBY u8 0 1", conditional=True),
     Difference("keyspace notifications"),
     Difference("`INCR` returns each number once"),
     Difference("HyperLogLogs"),

@@ -16,6 +16,8 @@ from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION
 Convert = Callable[[bytes], Any]
 """From an argument's text to its value; raises `CallerError`."""
 
+NOT_AN_INTEGER: Final = "value is not an integer or out of range"
+NEGATIVE: Final = "value is out of range, must be positive"
 INTEGER_DIGITS_MAX: Final = 19
 _CURSOR_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
 _MINUS: Final = 0x2D
@@ -23,8 +25,11 @@ _ZERO: Final = 0x30
 _NINE: Final = 0x39
 
 
-def integer(text: bytes, name: str, least: int, most: int) -> int:
-    """The integer in `text`, from `least` to `most`."""
+def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
+    """The integer in `text`, from `least` to `most`.
+
+    Errors begin with Redis's `wording`, which libraries match, or with `beyond` if Redis has another for the range.
+    """
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0
     at, number = begin, 0
@@ -33,16 +38,20 @@ def integer(text: bytes, name: str, least: int, most: int) -> int:
         number = number * 10 + text[at] - _ZERO
         at += 1
     if at == begin or at < end:
-        raise CallerError(f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
+        raise _error(wording, f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
     if begin:
         number = -number
     if not least <= number <= most:
-        raise CallerError(f"{name} must be from {least} to {most}; got {number}")
+        raise _error(beyond or wording, f"{name} must be from {least} to {most}; got {number}")
     return number
 
 
-def integer_option(name: str, least: int, most: int) -> Convert:
-    return lambda text: integer(text, name, least, most)
+def _error(wording: str, advice: str) -> CallerError:
+    return CallerError(f"{wording}: {advice}" if wording else advice)
+
+
+def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> Convert:
+    return lambda text: integer(text, name, least, most, wording, beyond)
 
 
 def operation_id(text: bytes, name: str = "OP") -> int:

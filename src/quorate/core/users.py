@@ -212,8 +212,12 @@ class Account:
         found = self.writable.get(bucket)
         return self._judge(bucket, self.writable, self._write) if found is None else found
 
+    def rights(self, to_write: bool) -> list[bytes]:
+        """The names, and prefixes with a `*`, of the buckets that this user may read, or write."""
+        return [ANY.encode()] if self.everything else self._write if to_write else self._read
+
     def _judge(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
-        may = self.everything or any(_covers(pattern, bucket) for pattern in patterns)
+        may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
         if len(judged) >= BUCKETS_REMEMBERED_MAX:
             judged.clear()
         # The part of a key's name before the colon is looked up here. If it is no bucket's name, the key is in the
@@ -223,7 +227,8 @@ class Account:
         return may
 
 
-def _covers(pattern: bytes, bucket: bytes) -> bool:
+def covers(pattern: bytes, bucket: bytes) -> bool:
+    """True if a right, which is a name or a prefix with a `*`, includes this bucket."""
     return bucket.startswith(pattern[:-1]) if pattern.endswith(b"*") else bucket == pattern
 
 

@@ -1,51 +1,77 @@
 """The patterns of KEYS and SCAN: which buckets they are about, and which names match.
 
-A pattern with a colon before its first wildcard is about one bucket: `carts:*`. All others are about all buckets that
-the user may read, since `c*` matches `cats` as well as `carts:alice`.
+In database 0, a pattern with a colon before its first wildcard is about one bucket: `carts:*`. Other patterns are about
+the default bucket and all buckets whose names can match, since `c*` matches `cats` as well as `carts:alice`. Every
+other database is one bucket (`core.databases`).
 """
 
 from __future__ import annotations
 
+from typing import Final
+
+from quorate.core import databases
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, split_name
 from quorate.core.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.core.store import KeysPage, KeysRequest
-from quorate.core.users import Account
+from quorate.core.users import Account, covers
 from quorate.data.glob import compile_glob, literal_prefix, matches
 
-_PATTERN_BYTES_MAX = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX
-_DEFAULT_PREFIX = DEFAULT_BUCKET + b":"
+_PATTERN_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX
+_DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 
 class KeyPattern:
-    """Raises `CallerError`."""
+    """`database`: None stands for all of them. Raises `CallerError`."""
 
-    __slots__ = ("_literal", "_test", "bucket", "prefix")
+    __slots__ = ("_hidden", "_literal", "_skipped", "_test", "bucket", "prefix")
 
-    def __init__(self, pattern: bytes) -> None:
+    def __init__(self, pattern: bytes, database: int | None = 0) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
             raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(pattern)}")
         self._literal = literal = literal_prefix(pattern)
         self._test = None if pattern == literal + b"*" else compile_glob(pattern)
+        self._skipped = len(databases.PREFIXES[database or 0])
+        """Bytes of a name before the part that the pattern describes."""
+        self._hidden = databases.PREFIXES[1:] if database == 0 and b":" not in literal else ()
         self.bucket, self.prefix = ALL_BUCKETS, b""
-        if b":" in literal:
+        if database:
+            self.bucket, self.prefix = databases.BUCKETS[database], literal[:KEY_BYTES_MAX]
+        elif b":" in literal:
             self.bucket, self.prefix = split_name(literal[:KEY_BYTES_MAX])
             if literal.startswith(_DEFAULT_PREFIX):
                 self.prefix = b""  # The names of some keys begin with that, and the keys do not.
 
-    def request(self, limit: int, cursor: str = "") -> KeysRequest:
-        """For a page of keys, some of which may match."""
-        return KeysRequest(self.bucket, self.prefix, limit, cursor)
+    def buckets(self, rights: list[bytes]) -> list[bytes] | None:
+        """The buckets that can have matching keys, in order. None: the rights do not name them one by one."""
+        if self.bucket != ALL_BUCKETS:
+            return [self.bucket]
+        found = self.among(rights)
+        return None if any(right.endswith(b"*") for right in found) else list(found)
 
-    def names(self, page: KeysPage, account: Account) -> list[bytes]:
-        """Those of the page that match, and that the user may see."""
-        if self.bucket == ALL_BUCKETS:
-            names = page.keys
+    def among(self, rights: list[bytes]) -> tuple[bytes, ...]:
+        """Narrow a user's rights, which are names or prefixes with a `*`, to the buckets whose keys can match."""
+        found = {DEFAULT_BUCKET for right in rights if covers(right, DEFAULT_BUCKET)}
+        for right in rights:
+            if right.startswith(self._literal) and right + b":" not in self._hidden:
+                found.add(right)
+            elif right.endswith(b"*") and covers(right, self._literal):
+                found.add(self._literal + b"*")
+        return tuple(sorted(found))
+
+    def request(self, bucket: bytes, limit: int, cursor: str) -> KeysRequest:
+        """For a page of keys, some of which may match."""
+        return KeysRequest(bucket, self.prefix, limit, cursor)
+
+    def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
+        """The names in database 0 of the keys of a page that match, and that the user may see."""
+        if bucket == ALL_BUCKETS:
+            names = [name for name in page.keys if not name.startswith(self._hidden)]
             if not account.everything:
                 names = [name for name in names if account.reads(split_name(name)[0])]
         else:
-            names = [canonical_name(self.bucket, key) for key in page.keys]
-        test, literal = self._test, self._literal
+            names = [canonical_name(bucket, key) for key in page.keys] if account.reads(bucket) else []
+        test, literal, skipped = self._test, self._literal, self._skipped
         if test is not None:
-            return [name for name in names if matches(test, name)]
-        return [name for name in names if name.startswith(literal)] if literal else names
+            return [name for name in names if matches(test, name[skipped:])]
+        return [name for name in names if name.startswith(literal, skipped)] if literal else names

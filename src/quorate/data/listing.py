@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
+from quorate.core.keyspace import ALL_BUCKETS, split_name
 from quorate.core.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.core.store import Failure, PutRequest
 from quorate.data.fan_out import for_each
@@ -16,15 +16,40 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 
-ALL: Final = KeyPattern(b"*")
 _NAME_BYTES: Final = 8
 """What a name takes in a reply, beside its own bytes."""
+
+
+async def _page(
+    session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False
+) -> tuple[list[bytes], str]:
+    """Some names, and the cursor that follows them.
+
+    If the user's rights name the buckets that can match, they are listed one after the other, and a cursor begins with
+    its bucket. Otherwise one walk covers all buckets.
+    """
+    rights = session.account.rights(to_write)
+    buckets = pattern.buckets(rights)
+    at, _, inside = cursor.rpartition(".")
+    later = [ALL_BUCKETS] if buckets is None else [bucket for bucket in buckets if bucket.hex() >= at]
+    found: list[bytes] = []
+    for place, bucket in enumerate(later):
+        if place and len(found) >= limit:
+            return found, f"{bucket.hex()}."
+        # Another bucket than the cursor's begins anew. That also covers a change of rights between two pages.
+        page = await session.keys(pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else ""))
+        session.renew_rights()
+        found += pattern.names(bucket, page, session.account)
+        if page.cursor:
+            return found, f"{bucket.hex()}.{page.cursor}"
+    return found, ""
 
 
 class _Pages:
     """Iterates over the names, a page at a time. A page may be empty."""
 
-    def __init__(self, session: Session, pattern: KeyPattern) -> None:
+    def __init__(self, session: Session, pattern: KeyPattern, to_write: bool = False) -> None:
+        self._to_write = to_write
         self._session = session
         self._pattern = pattern
         self._cursor: str | None = None
@@ -40,22 +65,21 @@ class _Pages:
             await session.pause()  # The store may answer every page immediately.
         if not session.connected:
             raise Failed(Failure("unavailable", "the client closed the connection"))
-        page = await session.keys(self._pattern.request(LIST_PAGE_KEYS_MAX, self._cursor or ""))
-        self._cursor = page.cursor
-        session.renew_rights()
-        return self._pattern.names(page, session.account)
+        names, self._cursor = await _page(
+            session, self._pattern, self._cursor or "", LIST_PAGE_KEYS_MAX, self._to_write
+        )
+        return names
 
 
 async def scan(
     session: Session, pattern: KeyPattern, cursor: str, count: int, type_name: str
 ) -> tuple[list[bytes], str]:
     """One page of names, optionally of one type only, and the cursor of the next page."""
-    page = await session.keys(pattern.request(min(count, LIST_PAGE_KEYS_MAX), cursor))
-    found = pattern.names(page, session.account)
+    found, cursor = await _page(session, pattern, cursor, min(count, LIST_PAGE_KEYS_MAX))
     if type_name:
         types = await for_each(session, found, lambda name: generic.type_of(session, split_name(name)))
         found = [name for name, held in zip(found, types, strict=True) if held == type_name]
-    return found, page.cursor
+    return found, cursor
 
 
 async def names(session: Session, pattern: KeyPattern, count_max: int | None = None) -> list[bytes]:
@@ -73,22 +97,22 @@ async def names(session: Session, pattern: KeyPattern, count_max: int | None = N
     return found
 
 
-async def count(session: Session) -> int:
-    return sum([len(page) async for page in _Pages(session, ALL)])
+async def count(session: Session, pattern: KeyPattern) -> int:
+    return sum([len(page) async for page in _Pages(session, pattern)])
 
 
-async def random_name(session: Session) -> bytes | None:
+async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
     """A name from the first page that has one."""
-    async for page in _Pages(session, ALL):
+    async for page in _Pages(session, pattern):
         if page:
             return page[int(session.database.random() * len(page))]
     return None
 
 
-async def delete_all(session: Session) -> int:
-    """Delete all keys that the user may write. Returns their number."""
+async def delete_all(session: Session, pattern: KeyPattern) -> int:
+    """Delete all matching keys that the user may write. Returns their number."""
     deleted = 0
-    async for page in _Pages(session, ALL):
+    async for page in _Pages(session, pattern, to_write=True):
         keys = [key for key in map(split_name, page) if session.account.writes(key[0])]
         if not deleted:
             session.progress = ""  # If a delete fails, `for_each` counts those that are done.

@@ -107,9 +107,9 @@ def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
         document = json.loads(request.value)
     except (ValueError, RecursionError) as error:
         raise CallerError(f"the value is not valid {request.content_type}: {error}") from None
+    if isinstance(document, list | dict) and len(document) > CELLS_MAX:
+        raise CallerError(f"a collection has at most {CELLS_MAX} members; this one has {len(document)}")
     changes = [Change(CLEAR, kind), *(Change(ASSIGN, kind + name, value) for name, value in _cells(kind, document))]
-    if len(changes) > CELLS_MAX + 1:
-        raise CallerError(f"a collection has at most {CELLS_MAX} members; this one has {len(changes) - 1}")
     if request.ttl_ms >= 0 and len(changes) > 1:
         changes.append(Change(ASSIGN, EXPIRY, now_ms + request.ttl_ms if request.ttl_ms else 0))
     return PutRequest(

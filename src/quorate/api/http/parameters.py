@@ -163,10 +163,10 @@ def _number(
     name: str, description: str, least: int, most: int, convert: Callable[[bytes], int] | None = None
 ) -> Parameter:
     schema = {"type": "integer", "minimum": least, "maximum": most}
-    return Parameter(name, "query", description, schema, convert or integer_option(name, least, most))
+    return Parameter(name, "query", description, schema, convert or integer_option(name, least, most, wording=""))
 
 
-_ttl_s = integer_option("ttl", 0, TTL_S_MAX)
+_ttl_s = integer_option("ttl", 0, TTL_S_MAX, wording="")
 
 BUCKET = Parameter(
     "bucket", "path",
@@ -266,7 +266,7 @@ RETRY_AGE = Parameter(
     "Quorate-Retry-Age", "header",
     "Marks a retry of the write with this `Quorate-Operation`: the milliseconds since its first attempt was sent.",
     {"type": "integer", "minimum": 0, "maximum": AGE_MAX_MS},
-    integer_option("Quorate-Retry-Age", 0, AGE_MAX_MS),
+    integer_option("Quorate-Retry-Age", 0, AGE_MAX_MS, wording=""),
 )  # fmt: skip
 IF_MATCH = Parameter(
     "If-Match", "header",

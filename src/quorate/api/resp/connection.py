@@ -38,7 +38,7 @@ from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.rights import check_rights
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
-from quorate.core import limits
+from quorate.core import databases, limits
 from quorate.core.errors import CallerError, Overloaded
 from quorate.core.keyspace import split_name
 from quorate.core.record import Context
@@ -89,6 +89,8 @@ class RespConnection:
         self.runs_alone = False  # Later commands wait: credentials are being judged, or a command on all keys runs.
         self.failed_logins = 0
         self.resp3 = False
+        self.database = 0  # See `core.databases`.
+        self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
         self.client_release, self._former_names = first_release.UNKNOWN, server.first_release_names
         self.name, self.address = b"", ""
         self.pending: deque[PendingReply] = deque()  # Of commands whose replies have not left, oldest first.
@@ -185,8 +187,20 @@ class RespConnection:
         self.pending.append(pending)
         pending.fill(body)
 
+    def after_earlier_commands(self, action: Callable[[], bytes]) -> None:
+        """Answer the command that is being read with `action()`, when all earlier commands have ended. Later commands
+        wait. For a change of state that running commands must not see."""
+        if not self.pending:
+            self.reply(action())
+            return
+        self._barrier = (self.pending_reply(), action)
+        self.runs_alone = True
+        self.flush_soon()
+
     def present_name(self, name: bytes) -> bytes:
         """The one name of the key that this client calls `name`."""
+        if self.database:
+            return databases.PREFIXES[self.database] + name
         return first_release.present_name(name) if self._former_names else name
 
     def key(self, name: bytes) -> Key:
@@ -195,6 +209,8 @@ class RespConnection:
 
     def shown(self, names: list[bytes]) -> list[bytes]:
         """The names of listed keys, as this client has to send them."""
+        if self.database:
+            return [name.removeprefix(databases.PREFIXES[self.database]) for name in names]
         return [first_release.former_name(name) for name in names] if self._former_names else names
 
     def time_left(self, limit: TimeLimit) -> int:
@@ -356,6 +372,10 @@ class RespConnection:
             body = pending[0].body
             if body is None and self.blocked and pending[0] in self.blocked:
                 self.blocked[pending[0]].hand_over()
+                body = pending[0].body
+            if body is None and self._barrier is not None and self._barrier[0] is pending[0]:
+                action, self._barrier, self.runs_alone = self._barrier[1], None, False
+                pending[0].fill(action())
                 body = pending[0].body
             if body is None:
                 break

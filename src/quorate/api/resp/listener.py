@@ -18,8 +18,9 @@ from quorate.api.logins import Logins
 from quorate.api.resp import replies
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS, Command, CommandTable
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.options import database_number
 from quorate.api.resp.queued_commands import Transaction
-from quorate.api.resp.scan_cursors import ScanCursors
+from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
@@ -72,7 +73,7 @@ class RespListener:
         self.topology = Topology(store)
         self.subscriptions = Subscriptions()
         store.on_published(self._on_published)
-        self.scan_cursors = ScanCursors(limits.SCAN_CURSORS_MAX)
+        self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts = Scripts()
         self.pops_in_flight = 0
@@ -197,12 +198,16 @@ class RespListener:
         denied = connection.denial(command, arguments)
         if not denied and NOT_IN_TRANSACTIONS in command.flags:
             return replies.error("ERR", f"'{command.name}' is not allowed inside a transaction")
+        if command.name == "select" and database_number(arguments[1]) != connection.database:
+            return replies.error("ERR", "a transaction cannot change the database; send SELECT before MULTI")
         return denied
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
             with suppress(CallerError):
                 self.scripts.add(message)
+        elif channel == CURSOR_CHANNEL and sharded:
+            self.scan_cursors.on_message(message)
         else:
             self.subscriptions.deliver(channel, message, sharded)
 

@@ -5,18 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer, integer_option
+from quorate.core.databases import DATABASES
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
     ATTEMPT_FIRST,
     ATTEMPT_MAX,
     ATTEMPT_STEP_MS,
-    COMMAND_ARGUMENTS_MAX,
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.core.numbers import number_of
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
-from quorate.data.key_patterns import KeyPattern
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15
@@ -41,12 +40,17 @@ def integer_amount(text: bytes) -> int:
     return number
 
 
-def float_amount(text: bytes) -> float:
-    """A finite number. Raises `CallerError`."""
+def float_amount(text: bytes, infinite: str = "value is NaN or Infinity") -> float:
+    """A finite number. Raises `CallerError`; with the message `infinite` for an infinity."""
     number = number_of(text)
     if number is None:
-        raise CallerError("value is not a valid float")
+        is_infinite = text[:16].lower().lstrip(b"+-") in (b"inf", b"infinity")
+        raise CallerError(infinite if is_infinite else "value is not a valid float")
     return float(number)
+
+
+def database_number(text: bytes) -> int:
+    return integer(text, "a database", 0, DATABASES - 1, beyond="DB index is out of range")
 
 
 def time_limit(text: bytes) -> TimeLimit:
@@ -84,23 +88,29 @@ def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert
                 raise CallerError(_unknown(arguments[at], known))
         at += 1
         if name in options:
-            raise CallerError(f"option {name.decode()} is given twice")
+            raise CallerError(f"syntax error: option {name.decode()} is given twice")
         if convert is flag:
             options[name] = True
             continue
         if at == end:
-            raise CallerError(f"option {name.decode()} needs a value")
+            raise CallerError(f"syntax error: option {name.decode()} needs a value")
         options[name] = convert(arguments[at])
         at += 1
     return options
 
 
 def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
-    """The keys that follow their number, which stands at `at`. Raises `CallerError`."""
-    count = integer(arguments[at], "the number of keys", 1, COMMAND_ARGUMENTS_MAX)
+    """The keys that follow their number, which stands at `at`. Raises `CallerError` in Redis's words."""
+    name = arguments[0].decode("latin-1").lower()
+    if name.startswith(("zunion", "zinter", "zdiff")):
+        wording, beyond = NOT_AN_INTEGER, f"at least 1 input key is needed for '{name}' command"
+    else:
+        wording = beyond = "numkeys should be greater than 0"
+    count = integer(arguments[at], "the number of keys", 1, INTEGER_MAX, wording, beyond)
     names = arguments[at + 1 : at + 1 + count]
     if len(names) < count:
-        raise CallerError(f"{count} keys were announced, and there are {len(names)} arguments")
+        wording = "Number of keys can't be greater than number of args" if name == "sintercard" else "syntax error"
+        raise CallerError(f"{wording}: {count} keys were announced, and there are {len(names)} arguments")
     return names
 
 
@@ -121,12 +131,12 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
 def _unknown(name: bytes, known: Mapping[bytes, Convert]) -> str:
     shown = name[:32].decode("latin-1")
     if not known:
-        return f"unknown option '{shown}'; there are none"
-    return f"unknown option '{shown}'; there are: {', '.join(option.decode() for option in known)}"
+        return f"syntax error: unknown option '{shown}'; there are none"
+    return f"syntax error: unknown option '{shown}'; there are: {', '.join(option.decode() for option in known)}"
 
 
 SCAN_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"MATCH": KeyPattern,
-    b"COUNT": integer_option("COUNT", 1, 1 << 31),
+    b"MATCH": bytes,
+    b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, beyond="syntax error"),
     b"TYPE": bytes,
 }

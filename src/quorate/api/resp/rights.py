@@ -22,6 +22,7 @@ from quorate.api.resp.command import Command
 from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
+from quorate.core import databases
 from quorate.core.errors import CallerError, Forbidden
 from quorate.core.keyspace import split_name
 from quorate.core.users import NO_ADMIN, Account
@@ -64,8 +65,7 @@ def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
 
 
 def _scanning(arguments: list[bytes]) -> Need | bytes:
-    pattern: KeyPattern | None = parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH")
-    return pattern.bucket if pattern is not None and pattern.bucket else Need.NOTHING
+    return KeyPattern(parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH", b"*")).bucket or Need.NOTHING
 
 
 NEEDS: Final[dict[str, Need | NeedOf]] = {
@@ -108,10 +108,15 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
 """By the command's name."""
 SOURCES: Final[dict[str, slice]] = {
     "copy": slice(0, 1),
-    **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge"), slice(1, None)),
+    **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge", "bitop"), slice(1, None)),
     **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore"), slice(1, None)),
 }
 """The keys that a writing command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
+_ON_DATABASE: Final = {
+    **dict.fromkeys(("scan", "keys", "dbsize", "randomkey", "kv.transact"), Need.READ),
+    "flushdb": Need.WRITE,
+}
+"""What these need of the bucket of a database other than 0. The session checks each write of KV.TRANSACT."""
 SHOWN_OF: Final = {"kv.user": 4}
 """Arguments that the audit log shows, where others are secret."""
 
@@ -121,7 +126,7 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
 
     The number of arguments must be valid. Raises `CallerError` if they are too malformed to name a bucket.
     """
-    if command.last_key == 1:  # The common case: one key, in a bucket that was allowed before.
+    if command.last_key == 1 and not connection.database:  # Commonly one key, in a bucket that was allowed before.
         name = arguments[1]
         colon = name.find(b":")
         allowed = account.readable if command.kind == READS else account.writable
@@ -129,7 +134,7 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
             return b""
     if account.everything:
         return b""
-    for need, buckets in _needs(command, arguments):
+    for need, buckets in _needs(command, arguments, connection.database):
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
             return _refuse(connection, account, command, text, b"")
@@ -141,9 +146,11 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
     return b""
 
 
-def _needs(command: Command, arguments: list[bytes]) -> list[Buckets]:
+def _needs(command: Command, arguments: list[bytes], database: int) -> list[Buckets]:
+    if database and command.name in _ON_DATABASE:
+        return [(_ON_DATABASE[command.name], [databases.BUCKETS[database]])]
     if command.first_key:
-        buckets = [split_name(name)[0] for name in command.keys(arguments)]
+        buckets = [split_name(databases.PREFIXES[database] + name)[0] for name in command.keys(arguments)]
         if command.kind == READS:
             return [(Need.READ, buckets)]
         sources = SOURCES.get(command.name, slice(0))

@@ -1,12 +1,15 @@
-"""SCAN positions, and those of HSCAN and SSCAN: Redis's cursors are integers, ours are opaque text, so this node
-remembers which stands for which.
+"""Positions of SCAN, HSCAN, SSCAN and ZSCAN. Redis's cursors are integers and ours are text, so nodes remember which
+integer stands for which position.
 
-Bounded: the least recently used position is forgotten, and its SCAN has to begin again. A scan takes two places however
-many pages it has, and there may be thousands without a key: a client that comes with a cursor has no use
-for the one before. Cursors are good on the node that gave them, as in Redis Cluster.
+A load balancer may send each page to another node. So a node sends each new position to the others, best effort, on a
+channel that clients cannot use. A node that lacks a position asks the others for it, and waits a moment.
 
-A position has a name in it, so it is only good for the user who got it, and for what that user scans; and its number is
-random, so that nobody learns from it how many scans there are.
+A node keeps a bounded number of its own positions, and as many of other nodes. The least recently used one is dropped
+first. A scan takes two places however many pages it has: a client that comes with a cursor has no use for the one
+before.
+
+A position contains a name, so it is valid only for the user who got it, and for what that user scans. Its number is
+random, so that it does not reveal how many scans there are.
 
 Rejected: packing the position into the integer. Clients in typed languages read cursors as 64 bits, and a position is a
 partition and a key.
@@ -17,46 +20,103 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
+import msgspec
+
 from quorate.core.errors import CallerError
+from quorate.core.store import Store
+from quorate.data.session import Session
 
 _NUMBER_BITS: Final = 53
 """JavaScript clients read no larger integers."""
+_WAITS_MS: Final = (1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
+"""Between looks for a position that another node may be sending."""
 
-Owner = tuple[str, bytes]
-"""A user, and the type and name of the key whose cells are scanned; empty for SCAN."""
+CURSOR_MAX: Final = (1 << 63) - 1
+CURSOR_CHANNEL: Final = b"\0cursor"
 
-CURSOR_MAX = (1 << 63) - 1
+
+class _Position(msgspec.Struct, frozen=True, array_like=True):
+    number: int
+    text: str = ""
+    """Empty in a message that asks for the position."""
+    before: int = 0
+    """The number of the page before."""
+    user: str = ""
+    subject: bytes = b""
+    """What is scanned."""
 
 
 class ScanCursors:
-    """A map from integer to cursor, least recently used first. 0 is Redis's beginning and end, and the text ''."""
+    """A map from integers to cursors. 0 is Redis's beginning and end, and stands for the empty text."""
 
-    def __init__(self, cursors_max: int) -> None:
+    def __init__(self, store: Store, cursors_max: int) -> None:
+        self._store = store
         self._cursors_max = cursors_max
-        self._texts: dict[int, tuple[str, int, Owner]] = {}
-        """Number → (cursor, the number of the page before, owner)"""
+        self._own: dict[int, _Position] = {}
+        """The least recently used first."""
+        self._foreign: dict[int, _Position] = {}
 
-    def number_of(self, text: str, before: int, owner: Owner) -> int:
-        """Remember a position to which the page `before` has led `owner`; 0 if it is the end."""
+    def number_of(self, session: Session, subject: bytes, text: str, before: int) -> int:
+        """Remember the position to which the page `before` has led; 0 if it is the end."""
         number = 0
         if not text:
             return number
-        while not number or number in self._texts:
+        while not number or self._find(number):
             number = secrets.randbits(_NUMBER_BITS)
-        self._texts[number] = (text, before, owner)
-        if len(self._texts) > self._cursors_max:
-            del self._texts[next(iter(self._texts))]
+        position = _Position(number, text, before, session.account.name, subject)
+        self._keep(self._own, position)
+        self._send(position)
         return number
 
-    def text_of(self, number: int, owner: Owner) -> str:
-        """The position, which stays remembered, for a client may ask again; raises `CallerError` if `owner` has none of
-        this number."""
+    async def text_of(self, session: Session, subject: bytes, number: int) -> str:
+        """The position, which stays remembered because a client may ask again. Raises `CallerError`."""
         if number == 0:
             return ""
-        found = self._texts.get(number)
-        if found is None or found[2] != owner:
-            raise CallerError(f"this node has no SCAN cursor {number}, or it has expired. Start again with 0")
-        self._texts[number] = self._texts.pop(number)
-        text, before, _ = found
-        self._texts.pop(before, None)
-        return text
+        found = self._find(number)
+        if found is None and self._send(_Position(number)):
+            for wait_ms in _WAITS_MS:
+                await session.pause(wait_ms)
+                if found := self._find(number):
+                    break
+        if found is None or (found.user, found.subject) != (session.account.name, subject):
+            raise CallerError(
+                f"invalid cursor: this scan has no cursor {number}, or it has expired. Start again with 0"
+            )
+        self._drop(number)
+        self._drop(found.before)
+        self._keep(self._own, found)
+        return found.text
+
+    def on_message(self, message: bytes) -> None:
+        """Handle a position, or a request for one, from another node."""
+        try:
+            position = msgspec.msgpack.decode(message, type=_Position)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return
+        known = self._find(position.number)
+        if known is not None and not position.text:
+            self._send(known)
+        elif known is None and position.text:
+            if before := self._find(position.before):
+                self._drop(before.before)
+            self._keep(self._foreign, position)
+
+    def _find(self, number: int) -> _Position | None:
+        return self._own.get(number) or self._foreign.get(number)
+
+    def _drop(self, number: int) -> None:
+        self._own.pop(number, None)
+        self._foreign.pop(number, None)
+
+    def _keep(self, positions: dict[int, _Position], position: _Position) -> None:
+        positions[position.number] = position
+        if len(positions) > self._cursors_max:
+            del positions[next(iter(positions))]
+
+    def _send(self, position: _Position) -> bool:
+        """False if no other node could use it. Nodes of feature level 1 would pass it to their subscribers."""
+        store = self._store
+        shares = store.transactions() is not None and len(store.ring().members) > 1
+        if shares:
+            store.publish(CURSOR_CHANNEL, msgspec.msgpack.encode(position), True)
+        return shares

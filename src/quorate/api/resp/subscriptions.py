@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.liveness import keep_alive
+from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
 from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
@@ -176,5 +177,7 @@ def _held_bytes(name: bytes) -> int:
 
 
 def check_channel(name: bytes) -> None:
+    if name == CURSOR_CHANNEL:
+        raise CallerError("this channel is reserved for the nodes")
     if len(name) > limits.KEY_BYTES_MAX:
         raise CallerError(f"the name of a channel has at most {limits.KEY_BYTES_MAX} bytes; this one has {len(name)}")

@@ -168,27 +168,30 @@ async def delete_if(session: Session, key: Key, test: Test) -> bool:
 
 async def append(session: Session, key: Key, suffix: bytes) -> int:
     """Returns the new length."""
-    return await _edit(session, key, lambda value: value + suffix, creates=True)
+    return await edit(session, key, lambda value: value + suffix, creates=True)
 
 
 async def set_range(session: Session, key: Key, offset: int, patch: bytes) -> int:
     """Overwrite a part of the value, which is padded with zeros up to `offset`. Returns the new length."""
     end, most = offset + len(patch), session.database.value_bytes_max
     if patch and end > most:
-        raise CallerError(f"a value has at most {most} bytes; this one would have {end}")
+        raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): a value has at most {most} bytes")
 
     def patched(value: bytes) -> bytes:
         return value[:offset].ljust(offset, b"\0") + patch + value[end:] if patch else value
 
-    return await _edit(session, key, patched, creates=bool(patch))
+    return await edit(session, key, patched, creates=bool(patch))
 
 
 @read_modify_write
-async def _edit(session: Session, key: Key, edit: Callable[[bytes], bytes], creates: bool) -> int:
-    """Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent."""
+async def edit(session: Session, key: Key, change: Callable[[bytes], bytes], creates: bool) -> int:
+    """Replace the value with `change(value)`, and return the new length. `change` may be called several times.
+
+    Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent.
+    """
     found = await session.get_before_write(key)
     old = _value(session, found)
-    value = edit(old or b"")
+    value = change(old or b"")
     if creates if old is None else value != old:
         session.database.check_value(value)
         content_type = found.siblings[-1].content_type if found.siblings else ""

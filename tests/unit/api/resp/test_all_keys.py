@@ -52,7 +52,8 @@ def test_a_pattern_with_a_bucket_reads_no_other() -> None:
 
 def test_a_user_sees_and_deletes_what_the_rights_allow() -> None:
     session = session_of_shop()
-    assert session.call("KEYS", "*") == session.call("SCAN", 0, "COUNT", 100)[1] == [b"a", b"carts:x", b"carts:y"]
+    names = session.call("KEYS", "*")
+    assert names == session.call("SCAN", 0, "COUNT", 100)[1] and sorted(names) == [b"a", b"carts:x", b"carts:y"]
     assert session.call("KEYS", "pay*") == []
     assert session.error("KEYS", "payroll:*").startswith("NOPERM")
     assert session.call("DBSIZE") == 3

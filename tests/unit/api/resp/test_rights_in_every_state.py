@@ -75,7 +75,7 @@ STATES: dict[str, Callable[[Session, Words], Any]] = {
     "plain": after(AS_SHOP),
     "subscribed with RESP2": after(AS_SHOP, ("SUBSCRIBE", "carts:news")),
     "subscribed with RESP3": after(("HELLO", 3, *AS_SHOP), ("SUBSCRIBE", "carts:news")),
-    "after a refused SELECT": after(AS_SHOP, ("SELECT", 1)),
+    "after a refused SELECT": after(AS_SHOP, ("SELECT", 16)),
     "unordered": after(AS_SHOP, ("KV.CLUSTER", "UNORDERED")),
     "after AUTH as another user": after(AS_ANNA, AS_SHOP),
     "after HELLO as another user": after(AS_ANNA, ("HELLO", 2, *AS_SHOP)),
@@ -126,6 +126,7 @@ def logged_in(clients: Clients, name: str = "shop") -> Client:
 
 COPYING = {
     "COPY FROM TO": "SET FROM a",
+    "BITOP OR TO FROM": "SET FROM a",
     "PFMERGE TO FROM": "PFADD FROM a",
     "ZRANGESTORE TO FROM 0 -1": "ZADD FROM 1 a",
     **dict.fromkeys([f"S{name}STORE TO FROM" for name in ("INTER", "UNION", "DIFF")], "SADD FROM a"),

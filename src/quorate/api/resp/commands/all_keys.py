@@ -1,13 +1,18 @@
-"""Commands on all keys that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
+"""Commands on all keys of a database that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
 
-Every node lists all keys, not only those of its slots. So a cluster client that scans every node finds each key once
-on each, which SCAN allows.
+Every node lists all keys, as a plain client expects. A cluster client scans every node, and its connections look like
+any others. So it has to ask for each node's own slots only, with a client name: most clients can set one on all their
+connections, and none can add an option to the scans that it spreads over the nodes.
 
-There is one database, so FLUSHDB and FLUSHALL do the same: they delete what the user may write. Rejected: to flush only
-the default bucket. `SET shop:1:x` is in bucket `shop`, and would survive the FLUSHDB of a cache with that prefix.
+FLUSHDB deletes what the user may write in the selected database. Rejected: to flush only the default bucket in database
+0. `SET shop:1:x` is in bucket `shop`, and would survive the FLUSHDB of a cache with that prefix.
 """
 
 from __future__ import annotations
+
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
 
 from quorate.api.arguments import integer
 from quorate.api.resp import replies
@@ -16,33 +21,55 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import slot_of_name
+from quorate.core.limits import SLOTS
 from quorate.core.store import Failure
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
 
+_OWN_SLOTS: Final = b"@slots"
+"""The end of the name of a client that scans every node."""
+
+
+def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
+    return KeyPattern(text, call.connection.database)
+
+
+def _own_slots(call: Call) -> bytes:
+    """A byte for each slot: 1 if CLUSTER SLOTS names this node for it."""
+    server, owned = call.connection.server, bytearray(SLOTS)
+    for found in server.topology.view().ranges_of(server.store.self_number()):
+        owned[found.first : found.last + 1] = b"\1" * (found.last + 1 - found.first)
+    return bytes(owned)
+
 
 async def scan(call: Call, arguments: list[bytes]) -> bytes:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]"""
-    cursors, owner = call.connection.server.scan_cursors, (call.account.name, b"")
-    begin = integer(arguments[1], "the cursor", 0, CURSOR_MAX)
-    cursor = cursors.text_of(begin, owner)
+    connection = call.connection
+    begin = integer(arguments[1], "the cursor", 0, CURSOR_MAX, "invalid cursor")
     options = parse_options(arguments, 2, SCAN_OPTIONS)
-    pattern, type_name = options.get(b"MATCH", listing.ALL), options.get(b"TYPE", b"").decode("latin-1").lower()
+    pattern = _pattern(call, options.get(b"MATCH", b"*"))
+    type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
+    owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
+    # If the slots change, the cursor becomes invalid: to continue would miss keys.
+    cursors, subject = connection.server.scan_cursors, b"*%d %d" % (connection.database, xxh3_64_intdigest(owned))
+    cursor = await cursors.text_of(call, subject, begin)
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name)
-    number = cursors.number_of(cursor, begin, owner)
-    return replies.array([replies.bulk(b"%d" % number), replies.bulks(call.connection.shown(names))])
+    names = [name for name in connection.shown(names) if not owned or owned[slot_of_name(name)]]
+    number = cursors.number_of(call, subject, cursor, begin)
+    return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(call.connection.shown(await listing.names(call, KeyPattern(arguments[1]))))
+    return replies.bulks(call.connection.shown(await listing.names(call, _pattern(call, arguments[1]))))
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await listing.count(call))
+    return replies.integer(await listing.count(call, _pattern(call)))
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    name = await listing.random_name(call)
+    name = await listing.random_name(call, _pattern(call))
     return replies.null(call.resp3) if name is None else replies.bulk(*call.connection.shown([name]))
 
 
@@ -51,7 +78,8 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
     connection, user = call.connection, call.account.name
-    deleted = await call.outcome(listing.delete_all(call))
+    pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
+    deleted = await call.outcome(listing.delete_all(call, pattern))
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted} keys deleted"
     connection.server.logins.audit.action(user, connection.address, arguments[0].decode().upper(), result)
     return replies.failure(deleted) if isinstance(deleted, Failure) else replies.OK
@@ -62,6 +90,6 @@ COMMANDS = [
     Command("keys", handler_of(keys), 2, 2, "All keys that match a pattern", READ),
     Command("dbsize", handler_of(dbsize), 1, 1, "How many keys there are", READ, group="server"),
     Command("randomkey", handler_of(randomkey), 1, 1, "Any key", READ),
-    Command("flushdb", handler_of(flush), 1, 2, "Delete all keys that the user may write", WRITE, group="server"),
+    Command("flushdb", handler_of(flush), 1, 2, "Delete the keys of a database", WRITE, group="server"),
     Command("flushall", handler_of(flush), 1, 2, "Delete all keys that the user may write", WRITE, group="server"),
 ]

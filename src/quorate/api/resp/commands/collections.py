@@ -6,10 +6,10 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any, Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand
-from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
+from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.core.cells import values
 from quorate.core.errors import CallerError
@@ -72,24 +72,26 @@ def count_of(arguments: list[bytes], least: int) -> int | None:
     """The count in `command key [count]`."""
     if len(arguments) > 3:
         raise CallerError("syntax error; after the key, only a count may stand")
-    return integer(arguments[2], "the count", least, INTEGER_MAX) if len(arguments) == 3 else None
+    wording = NOT_AN_INTEGER if least else NEGATIVE
+    beyond = "value is out of range" if least else NEGATIVE
+    return integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None
 
 
 def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
     """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` gives each member's value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        cursors, owner = call.connection.server.scan_cursors, (call.account.name, kind + arguments[1])
-        begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX)
-        after = cursors.text_of(begin, owner).encode("latin-1")
+        cursors, subject = call.connection.server.scan_cursors, kind + call.connection.present_name(arguments[1])
+        begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
+        after = (await cursors.text_of(call, subject, begin)).encode("latin-1")
         options = parse_options(arguments, 3, _CELL_SCAN)
-        pattern, count = options.get(b"MATCH"), max(_PAGE_MIN, options.get(b"COUNT", 0))
+        pattern, count = options.get(b"MATCH"), min(max(_PAGE_MIN, options.get(b"COUNT", 0)), CELLS_MAX)
         page, last = await cells.page(call, call.key(arguments[1]), kind, after, count)
         parts = []
         for member, value in values(page):
             if pattern is None or matches(pattern, member):
                 parts += [replies.bulk(member)] if encode is None else [replies.bulk(member), encode(value, False)]
-        cursor = b"%d" % cursors.number_of(last.decode("latin-1"), begin, owner)
+        cursor = b"%d" % cursors.number_of(call, subject, last.decode("latin-1"), begin)
         return replies.array([replies.bulk(cursor), replies.array(parts)])
 
     return run
@@ -101,5 +103,7 @@ def _pattern(text: bytes) -> list[Token]:
     return compile_glob(text)
 
 
-_LIMIT_OPTION: Final[dict[bytes, Convert]] = {b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX)}
-_CELL_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": integer_option("COUNT", 1, 1 << 31)}
+_LIMIT_OPTION: Final[dict[bytes, Convert]] = {
+    b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX, "LIMIT can't be negative")
+}
+_CELL_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"]}

@@ -2,7 +2,7 @@
 
 Clients send several commands before they read the first reply. Those after a refused SELECT were meant for another
 database. Executed, they would do something else than was asked. So the connection then refuses all
-commands until SELECT 0 ends that state.
+commands until a valid SELECT ends that state.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.api.logins import FREE_FAILURES, Login, Outcome
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.options import database_number
 from quorate.core.errors import CallerError
 from quorate.core.limits import CLIENT_NAME_BYTES_MAX
 from quorate.core.store import Failure
@@ -182,11 +183,24 @@ def agree(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def select(connection: RespConnection, arguments: list[bytes]) -> None:
-    if arguments[1] != b"0":
-        connection.hold("another database than 0 was selected; send SELECT 0 to go on", _AFTER_SELECT)
-        raise CallerError("SELECT is not allowed in cluster mode: there is only database 0; use buckets")
+    try:
+        number = database_number(arguments[1])
+    except CallerError:
+        connection.hold("SELECT was refused; send a valid SELECT to go on", _AFTER_SELECT)
+        raise
     connection.release()
-    connection.reply(replies.OK)
+    _reply_in_database(connection, number, replies.OK)
+
+
+def _reply_in_database(connection: RespConnection, number: int, reply: bytes) -> None:
+    def switch() -> bytes:
+        connection.database = number
+        return reply
+
+    if number == connection.database:
+        connection.reply(reply)
+    else:
+        connection.after_earlier_commands(switch)
 
 
 def reset(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -196,7 +210,7 @@ def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.set_unordered(False)
     connection.end_subscriptions()
     connection.log_in(connection.server.logins.initial)
-    connection.reply(b"+RESET\r\n")
+    _reply_in_database(connection, 0, b"+RESET\r\n")
 
 
 def quit_(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -220,7 +234,7 @@ ENDING = {
     command.name.upper().encode(): command for command in BEFORE_AUTHENTICATION if command.name in ("quit", "reset")
 }
 """They leave any state that a connection is in."""
-_SELECT = Command("select", select, 2, 2, "Choose database 0, the only one", CONNECTION, group="connection")
+_SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
 _AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ENDING}
 HTTP: dict[bytes, Command] = {
     name: Command("http", not_http, 1, ANY_NUMBER, "No command: HTTP is refused") for name in (b"POST", b"HOST:")

@@ -21,7 +21,8 @@ def _add(sign: int) -> DataCommand:
 
 
 async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.encode(await counters.add(call, call.key(arguments[1]), float_amount(arguments[2])), call.resp3)
+    amount = float_amount(arguments[2], "increment would produce NaN or Infinity")
+    return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
 COMMANDS = [

@@ -23,22 +23,29 @@ _UNIX_MS_MAX: Final = 1 << 46
 """Year 4199: a later expiry is a mistake in the unit."""
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-LIFETIME_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"EX": integer_option("EX", 1, TTL_S_MAX),
-    b"PX": integer_option("PX", 1, TTL_MS_MAX),
-    b"EXAT": integer_option("EXAT", 1, _UNIX_MS_MAX // 1000),
-    b"PXAT": integer_option("PXAT", 1, _UNIX_MS_MAX),
-}
-_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**LIFETIME_OPTIONS, b"PERSIST": flag}
-_EXCLUSIVE: Final = [*LIFETIME_OPTIONS, b"KEEPTTL", b"PERSIST"]
+_LIFETIMES_MAX: Final = {b"EX": TTL_S_MAX, b"PX": TTL_MS_MAX, b"EXAT": _UNIX_MS_MAX // 1000, b"PXAT": _UNIX_MS_MAX}
+
+
+def invalid_time(command: bytes) -> str:
+    """Redis's words for a lifetime that is out of range."""
+    return f"invalid expire time in '{command.decode().lower()}' command"
+
+
+def lifetime_options(command: bytes) -> dict[bytes, Convert]:
+    beyond = invalid_time(command)
+    return {name: integer_option(name.decode(), 1, most, beyond=beyond) for name, most in _LIFETIMES_MAX.items()}
+
+
+_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**lifetime_options(b"getex"), b"PERSIST": flag}
+_EXCLUSIVE: Final = [*_LIFETIMES_MAX, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     """The ttl (`data.lifetimes`) that the options of SET or GETEX ask for."""
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
-        raise CallerError(f"options {given[0].decode()} and {given[1].decode()} exclude each other")
-    if not given or given[0] not in LIFETIME_OPTIONS:
+        raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
+    if not given or given[0] not in _LIFETIMES_MAX:
         return NEVER if b"PERSIST" in options else BUCKET
     amount_ms: int = options[given[0]] * (1000 if given[0].startswith(b"EX") else 1)
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
@@ -61,7 +68,8 @@ def _expire(unit_ms: int, absolute: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
-        expiry_ms = unit_ms * integer(arguments[2], "the lifetime", -most, most) + (0 if absolute else call.now_ms())
+        amount = integer(arguments[2], "the lifetime", -most, most, beyond=invalid_time(arguments[0]))
+        expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
 
     return run
@@ -69,9 +77,9 @@ def _expire(unit_ms: int, absolute: bool) -> DataCommand:
 
 def _conditions(options: list[bytes]) -> int:
     given = {option.upper() for option in options}
-    unknown = given - _CONDITIONS.keys()
+    unknown = [option for option in options if option.upper() not in _CONDITIONS]
     if unknown:
-        raise CallerError(f"unsupported option {min(unknown)[:32].decode('latin-1')}; there are: NX, XX, GT, LT")
+        raise CallerError(f"Unsupported option {unknown[0][:32].decode('latin-1')}; there are: NX, XX, GT, LT")
     if b"NX" in given and len(given) > 1:
         raise CallerError("NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in given and b"LT" in given:

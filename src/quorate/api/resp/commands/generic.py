@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, integer_option
+from quorate.api.arguments import Convert
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.options import flag, parse_options
+from quorate.api.resp.options import database_number, flag, parse_options
+from quorate.core.databases import PREFIXES
+from quorate.core.keyspace import split_name
 from quorate.data.types import generic
 
 _GROUP: Final = "generic"
-_COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": integer_option("DB", 0, 0), b"REPLACE": flag}
+_COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": database_number, b"REPLACE": flag}
 
 
 async def exists(call: Call, arguments: list[bytes]) -> bytes:
@@ -28,9 +30,11 @@ async def del_(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
-    """COPY source destination [DB 0] [REPLACE]"""
-    overwrite = b"REPLACE" in parse_options(arguments, 3, _COPY_OPTIONS)
-    return replies.integer(await generic.copy(call, call.key(arguments[1]), call.key(arguments[2]), overwrite))
+    """COPY source destination [DB number] [REPLACE]"""
+    options, selected = parse_options(arguments, 3, _COPY_OPTIONS), call.connection.database
+    database = options.get(b"DB", selected)
+    target = call.key(arguments[2]) if database == selected else split_name(PREFIXES[database] + arguments[2])
+    return replies.integer(await generic.copy(call, call.key(arguments[1]), target, b"REPLACE" in options))
 
 
 async def rename(call: Call, arguments: list[bytes]) -> bytes:

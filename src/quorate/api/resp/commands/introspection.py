@@ -14,6 +14,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.refused import REASONS
+from quorate.core.databases import DATABASES
 from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
@@ -135,7 +136,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         b"appendonly": b"no",
         b"maxmemory": b"0",
         b"maxmemory-policy": b"noeviction",
-        b"databases": b"1",
+        b"databases": b"%d" % DATABASES,
         b"cluster-enabled": b"yes",
         b"maxclients": b"%d" % connection.server.connections_max,
         b"timeout": b"%d" % (connection.server.timeouts.idle_ms // 1000),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
@@ -15,8 +15,8 @@ from quorate.data.types import lists
 _GROUP: Final = "list"
 _POSITION_OPTIONS: Final[dict[bytes, Convert]] = {
     b"RANK": integer_option("RANK", -INTEGER_MAX, INTEGER_MAX),
-    b"COUNT": integer_option("COUNT", 0, INTEGER_MAX),
-    b"MAXLEN": integer_option("MAXLEN", 0, INTEGER_MAX),
+    b"COUNT": integer_option("COUNT", 0, INTEGER_MAX, "COUNT can't be negative"),
+    b"MAXLEN": integer_option("MAXLEN", 0, INTEGER_MAX, "MAXLEN can't be negative"),
 }
 
 
@@ -46,7 +46,7 @@ def _pop(left: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
-        count = integer(arguments[2], "the count", 0, INTEGER_MAX) if counted else 1
+        count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
         taken = await lists.pop(call, call.key(arguments[1]), count, left)
         if not counted:
             return replies.optional(taken[0] if taken else None, call.resp3)
@@ -97,7 +97,10 @@ async def lpos(call: Call, arguments: list[bytes]) -> bytes:
     options = parse_options(arguments, 3, _POSITION_OPTIONS)
     rank, count = options.get(b"RANK", 1), options.get(b"COUNT")
     if not rank:
-        raise CallerError("RANK can't be zero: it is 1 for the first match, and -1 for the last")
+        raise CallerError(
+            "RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
+            "or use negative to start from the end of the list"
+        )
     found = await lists.positions(call, call.key(arguments[1]), arguments[2], rank < 0, options.get(b"MAXLEN", 0))
     found = found[abs(rank) - 1 :]
     if count is None:

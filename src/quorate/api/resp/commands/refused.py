@@ -13,11 +13,8 @@ _GROUPS: dict[str, str] = {
     "the reply to a write says already that w replicas have it; KV.PUT with W waits for more": "WAIT",
     "in a bucket with durability=fsync, the reply to a write says already that it is on disk": "WAITAOF",
     "several keys never change in one step; use SET for each, which has the same options": "MSETEX",
-    "concurrent changes to a value would be lost; KV.GET it, change it, and KV.PUT it with its CTX": (
-        "SETBIT BITOP BITFIELD"
-    ),
-    "values are opaque bytes; GET the whole value": "GETBIT BITCOUNT BITPOS BITFIELD_RO LCS",
-    "there is only database 0": "SWAPDB MOVE",
+    "values are opaque bytes; GET the whole value": "LCS",
+    "use COPY with DB, and then DEL": "SWAPDB MOVE",
     "sort in the client, or keep a sorted set: ZRANGE returns it in order": "SORT SORT_RO",
     "fields have no lifetimes of their own; use EXPIRE for the hash, or one key a field": (
         "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HPERSIST HEXPIRETIME HPEXPIRETIME HGETEX HSETEX"

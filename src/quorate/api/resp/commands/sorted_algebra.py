@@ -21,10 +21,10 @@ def _parse(
     call: Call, arguments: list[bytes], combine: sorted_sets.Combine, stores: bool
 ) -> tuple[sorted_sets.Combination, bool]:
     """The combination in `numkeys key [key …] [option …]`, and whether WITHSCORES is given."""
-    keys = [call.key(name) for name in counted_keys(arguments, 0)]
+    keys = [call.key(name) for name in counted_keys(arguments, 1 + stores)]
     known = [] if combine is sorted_sets.difference else [b"WEIGHTS", b"AGGREGATE"]
     known += [] if stores else [b"WITHSCORES"]
-    how, with_scores, at = sorted_sets.Combination(keys, [1.0] * len(keys), combine), False, 1 + len(keys)
+    how, with_scores, at = sorted_sets.Combination(keys, [1.0] * len(keys), combine), False, 2 + stores + len(keys)
     while at < len(arguments):
         name = arguments[at].upper()
         at += 1
@@ -46,7 +46,7 @@ def _parse(
 
 def _reader(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        how, with_scores = _parse(call, arguments[1:], combine, stores=False)
+        how, with_scores = _parse(call, arguments, combine, stores=False)
         return scores.members(sorted(await sorted_sets.combined(call, how)), with_scores, call.resp3)
 
     return on_keys(name, run, 3, ANY_NUMBER, summary, READ, _GROUP, (2, 2, 1), count_at=1)
@@ -54,7 +54,7 @@ def _reader(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
 
 def _writer(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        how, _ = _parse(call, arguments[2:], combine, stores=True)
+        how, _ = _parse(call, arguments, combine, stores=True)
         return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
 
     return on_keys(name, run, 4, ANY_NUMBER, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)

@@ -33,7 +33,7 @@ def _parse(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted
     options, offset, limit, at = set(implied), 0, -1, 0
     while at < len(rest):
         name = rest[at].upper()
-        if name not in known:
+        if name not in known and (name != _WITH_SCORES or _BY_NAME not in implied):
             given = rest[at][:32].decode("latin-1")
             raise CallerError(f"syntax error; there is no option '{given}' here, but {b', '.join(known).decode()}")
         options.add(name)

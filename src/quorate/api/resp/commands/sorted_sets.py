@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
@@ -18,7 +18,9 @@ from quorate.data.types import sorted_sets
 
 _GROUP: Final = "sorted-set"
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
-_COUNT_OPTION: Final[dict[bytes, Convert]] = {b"COUNT": integer_option("COUNT", 1, INTEGER_MAX)}
+_COUNT_OPTION: Final[dict[bytes, Convert]] = {
+    b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, "count should be greater than 0")
+}
 
 
 async def zadd(call: Call, arguments: list[bytes]) -> bytes:
@@ -31,10 +33,10 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
     given = arguments[at:]
     if not given or len(given) % 2:
         raise CallerError("syntax error; each member needs a score before it")
-    if conditions & IF_ABSENT and conditions != IF_ABSENT:
-        raise CallerError("NX excludes XX, GT and LT")
-    if conditions & IF_GREATER and conditions & IF_LESS:
-        raise CallerError("GT and LT exclude each other")
+    if conditions & IF_ABSENT and conditions & IF_PRESENT:
+        raise CallerError("XX and NX options at the same time are not compatible")
+    if (conditions & ~IF_PRESENT).bit_count() > 1:
+        raise CallerError("GT, LT, and/or NX options at the same time are not compatible")
     key = call.key(arguments[1])
     if b"INCR" in options:
         if len(given) > 2:
@@ -90,7 +92,7 @@ def _pop(highest: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
-        count = integer(arguments[2], "the count", 0, INTEGER_MAX) if counted else 1
+        count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
         entries = await sorted_sets.pop(call, call.key(arguments[1]), count, highest)
         return scores.members(entries, True, call.resp3) if counted else scores.flat(entries, call.resp3)
 

@@ -11,7 +11,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.expiry import LIFETIME_OPTIONS, ttl_of
+from quorate.api.resp.commands.expiry import invalid_time, lifetime_options, ttl_of
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT
@@ -78,13 +78,13 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_s = integer(arguments[2], "the lifetime (seconds)", 1, TTL_S_MAX)
+    ttl_s = integer(arguments[2], "the lifetime (seconds)", 1, TTL_S_MAX, beyond=invalid_time(b"setex"))
     await strings.put(call, call.key(arguments[1]), arguments[3], 1000 * ttl_s)
     return replies.OK
 
 
 async def psetex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_ms = integer(arguments[2], "the lifetime (ms)", 1, TTL_MS_MAX)
+    ttl_ms = integer(arguments[2], "the lifetime (ms)", 1, TTL_MS_MAX, beyond=invalid_time(b"psetex"))
     await strings.put(call, call.key(arguments[1]), arguments[3], ttl_ms)
     return replies.OK
 
@@ -124,7 +124,7 @@ async def append(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def setrange(call: Call, arguments: list[bytes]) -> bytes:
-    offset = integer(arguments[2], "the offset", 0, INTEGER_MAX)
+    offset = integer(arguments[2], "the offset", 0, INTEGER_MAX, beyond="offset is out of range")
     return replies.integer(await strings.set_range(call, call.key(arguments[1]), offset, arguments[3]))
 
 
@@ -132,7 +132,7 @@ _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
 _COMPARISONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
 _SET_OPTIONS: Final[dict[bytes, Convert]] = {
     **_COMPARISONS,
-    **LIFETIME_OPTIONS,
+    **lifetime_options(b"set"),
     **dict.fromkeys((b"KEEPTTL", b"GET", *_CONDITIONS), flag),
 }
 

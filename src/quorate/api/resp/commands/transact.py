@@ -20,6 +20,7 @@ from quorate.api.resp.options import transact_clauses
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context
 from quorate.core.changes import IF_UNCHANGED
+from quorate.core.databases import PREFIXES
 from quorate.core.keyspace import split_name
 from quorate.core.store import PutRequest
 from quorate.data.conditional_writes import Condition, snapshot, write_if
@@ -29,7 +30,7 @@ from quorate.data.lifetimes import BUCKET
 async def _transact(call: Call, arguments: list[bytes]) -> bytes:
     conditions, writes = [], []
     for verb, name, rest in transact_clauses(arguments):
-        key = split_name(name)
+        key = split_name(PREFIXES[call.connection.database] + name)
         if verb == b"IF":
             conditions.append(Condition(key, IF_UNCHANGED, decode_context(rest[0])))
         elif verb == b"DEL":

@@ -7,6 +7,7 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
+from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel, publish
 from quorate.core import steps
 from quorate.core.errors import CallerError
@@ -25,15 +26,21 @@ class ScriptCalls:
     def __init__(self, call: Call, read_only: bool) -> None:
         self._call = call
         self._read_only = read_only
+        self._database = call.connection.database
+        """A SELECT in the script lasts until the script ends."""
         self._published_bytes = 0
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
         """The reply, which the sandbox converts to Lua values."""
         self._call.resp3 = resp3
+        connection = self._call.connection
+        selected, connection.database = connection.database, self._database
         try:
             return self._run(arguments)
         except CallerError as error:
             return replies.caller_error(error)
+        finally:
+            connection.database = selected
 
     def _run(self, arguments: list[bytes]) -> bytes:
         call = self._call
@@ -49,6 +56,9 @@ class ScriptCalls:
             return denied
         if name in _WITHOUT_KEYS:
             return _without_keys(call, name, arguments)
+        if name == b"SELECT":
+            self._database = database_number(arguments[1])
+            return replies.OK
         if name == b"KEYS":
             return _keys(call, arguments[1])
         if "noscript" in command.flags:
@@ -82,9 +92,9 @@ def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:
 def _keys(call: Call, text: bytes) -> bytes:
     """A script cannot wait, so the runner lists the names between two runs."""
     assert call.workspace is not None
-    pattern, outside = KeyPattern(text), call.fork()
+    pattern, outside = KeyPattern(text, call.connection.database), call.fork()
     outside.store, outside.workspace = call.database.store, None
     names = call.workspace.listing(
-        (call.account.name, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
+        (call.account.name, call.connection.database, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
     )
     return _AGAIN if names is None else replies.bulks(call.connection.shown(names))

@@ -1,0 +1,168 @@
+"""Bitmaps: strings that are read and changed bit by bit. Bit 0 is the highest bit of the first byte.
+
+Changing bits needs a `conflicts=none` bucket. Elsewhere two concurrent changes would become siblings, and readers would
+see the bits of only one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final, Literal, NamedTuple
+
+from quorate.core.errors import CallerError
+from quorate.core.store import PutRequest
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically
+from quorate.data.types import strings
+
+_WHY: Final = ("changes of bits need", "one client's bit could overwrite another's")
+_CHUNK_BYTES: Final = 1 << 20
+"""Counted between two pauses."""
+
+
+class Span(NamedTuple):
+    """A part of a string. Both ends are included, and negative ones count from the end."""
+
+    first: int = 0
+    last: int = -1
+    in_bits: bool = False
+
+    def bits(self, size: int) -> range:
+        """Its bits in a string of `size` bytes."""
+        unit = 1 if self.in_bits else 8
+        length = 8 * size // unit
+        first, last = [max(0, at + length if at < 0 else at) for at in (self.first, self.last)]
+        return range(unit * first, unit * min(last + 1, length))
+
+
+class Field(NamedTuple):
+    """An operation on the integer in `width` bits from `offset` on."""
+
+    action: Literal["get", "set", "add"]
+    offset: int
+    width: int
+    signed: bool = False
+    amount: int = 0
+    overflow: Literal["wrap", "saturate", "fail"] = "wrap"
+
+    @property
+    def end_byte(self) -> int:
+        return (self.offset + self.width + 7) // 8
+
+
+def _read(value: bytes | bytearray, offset: int, width: int) -> int:
+    """Bits after the end of the value are 0."""
+    begin, end = offset // 8, (offset + width + 7) // 8
+    return int.from_bytes(value[begin:end].ljust(end - begin, b"\0")) >> -(offset + width) % 8 & (1 << width) - 1
+
+
+def _chunks(bits: range) -> list[tuple[int, int]]:
+    """(offset, width) of each part."""
+    return [(at, min(8 * _CHUNK_BYTES, bits.stop - at)) for at in bits[:: 8 * _CHUNK_BYTES]]
+
+
+async def count(session: Session, key: Key, span: Span) -> int:
+    """The number of bits that are 1."""
+    value = await strings.get(session, key) or b""
+    total = 0
+    for place, chunk in enumerate([] if span.last < span.first < 0 else _chunks(span.bits(len(value)))):
+        if place:
+            await session.pause()
+        total += _read(value, *chunk).bit_count()
+    return total
+
+
+async def position(session: Session, key: Key, bit: int, span: Span, open_ended: bool) -> int:
+    """The first bit with this value, or -1. `open_ended`: zeros follow the string."""
+    value = await strings.get(session, key)
+    if value is None:
+        return -bit
+    bits = span.bits(len(value))
+    for offset, width in _chunks(bits):
+        if offset > bits.start:
+            await session.pause()
+        found = _read(value, offset, width) ^ (0 if bit else (1 << width) - 1)
+        if found:
+            return offset + width - found.bit_length()
+    return bits.stop if bits and open_ended and not bit else -1
+
+
+async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int | None]:
+    """For each operation: the old number, or after "add" the new one. None: it would overflow, and has failed."""
+    size = max([field.end_byte for field in fields if field.action != "get"], default=0)
+    if not size:
+        value = await strings.get(session, key) or b""
+        return [_number(value, field) for field in fields]
+    most = session.database.value_bytes_max
+    if size > most:
+        raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
+    require_no_conflicts(session.store, [key], *_WHY)
+    results: list[int | None] = []
+
+    def changed(old: bytes) -> bytes:
+        value = bytearray(old.ljust(size, b"\0"))
+        results[:] = [_apply(value, field) for field in fields]
+        return bytes(value)
+
+    await strings.edit(session, key, changed, creates=True)
+    return results
+
+
+def _number(value: bytes | bytearray, field: Field) -> int:
+    return _wrapped(_read(value, field.offset, field.width), field)
+
+
+def _wrapped(number: int, field: Field) -> int:
+    half = 1 << field.width - 1 if field.signed else 0
+    return (number + half) % (1 << field.width) - half
+
+
+def _apply(value: bytearray, field: Field) -> int | None:
+    old = _number(value, field)
+    if field.action == "get":
+        return old
+    # As in Redis, a negative number that is set in an unsigned field counts as a very large one.
+    wanted = old + field.amount if field.action == "add" else field.amount if field.signed else field.amount % (1 << 64)
+    new = _wrapped(wanted, field)
+    if new != wanted and field.overflow == "fail":
+        return None
+    if new != wanted and field.overflow == "saturate":
+        most = (1 << field.width - field.signed) - 1
+        new = most if wanted > most else _wrapped(most + 1, field)
+    begin, end = field.offset // 8, field.end_byte
+    flipped = (old ^ new) % (1 << field.width) << -(field.offset + field.width) % 8
+    value[begin:end] = (int.from_bytes(value[begin:end]) ^ flipped).to_bytes(end - begin)
+    return new if field.action == "add" else old
+
+
+async def combine(
+    session: Session, target: Key, sources: Sequence[Key], operation: Callable[[int, int], int] | None
+) -> int:
+    """Store the AND, OR or XOR of the sources, or (None) the inverse of the only one. Returns the size in bytes."""
+    if target in sources:
+        require_no_conflicts(session.store, [target], *_WHY)
+    # A source that is named three times counts as if it were named once.
+    times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
+
+    async def fold(session: Session, keys: list[Key], bits: int | None, size: int) -> tuple[int | None, int]:
+        for key in keys:
+            value = await strings.get(session, key) or b""
+            other, size = int.from_bytes(value, "little"), max(size, len(value))
+            for _ in range(times[key]):
+                bits = other if bits is None or operation is None else operation(bits, other)
+            await session.pause()
+        return bits, size
+
+    # Sources that a transaction cannot hold come first, so that the target's own bits are read and written in one step.
+    inside = [key for key in times if session.is_register(key) and session.is_register(target)]
+    outside = await fold(session, [key for key in times if not (session.is_register(key) and inside)], None, 0)
+
+    async def store(session: Session) -> int:
+        bits, size = await fold(session, inside, *outside)
+        bits = (bits or 0) ^ ((1 << 8 * size) - 1 if operation is None else 0)
+        await session.put(PutRequest(*target, bits.to_bytes(size, "little"), delete=not size))
+        return size
+
+    return await (atomically(session, [target, *inside], store) if inside else store(session))

@@ -1,0 +1,41 @@
+"""Errors begin with the words of Redis, which libraries match. Advice may follow."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.oracle.episodes import Connect, shown
+from tests.oracle.known import CONDITIONAL, LINES
+from tests.oracle.replies import Error
+
+pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
+
+DRAWS_EACH = 6
+OTHER_WORDS = {
+    # HyperLogLogs are a type of their own here, so a string is refused like any other type.
+    "WRONGTYPE Key is not a valid HyperLogLog string value.": "WRONGTYPE Operation against a key",
+    # INCRBYFLOAT of an infinity to a value that is no number: arguments are checked before the key is read.
+    "ERR value is not a valid float": "ERR increment would produce NaN or Infinity",
+}
+
+
+@pytest.mark.parametrize("connect", ["none"], indirect=True)
+def test_errors_begin_with_the_words_of_redis(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("WARNING", "quorate.audit")
+    redis, quorate = connect(2)
+    compared, different = set(), {}
+    for line in [*LINES, *CONDITIONAL]:
+        random = Random(line.text)
+        commands = [line.draw(random) for _ in range(DRAWS_EACH)]
+        redis.send(commands)
+        quorate.send(commands)
+        for command, wanted, reply in zip(
+            commands, redis.receive(DRAWS_EACH), quorate.receive(DRAWS_EACH), strict=True
+        ):
+            if isinstance(wanted, Error) and wanted == reply:
+                compared.add(wanted.message)
+                if not reply.message.startswith((wanted.message, OTHER_WORDS.get(wanted.message, wanted.message))):
+                    different[wanted.message] = f"{shown(command)}: {reply.message}"
+    assert len(compared) > 50 and different == {}

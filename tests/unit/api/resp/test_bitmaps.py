@@ -1,0 +1,40 @@
+"""No acknowledged bit is lost. tests/oracle compares the replies with those of Redis."""
+
+from __future__ import annotations
+
+from quorate.core.buckets import BucketProperties
+from tests.unit.isolated_sessions import Clients
+
+
+def test_concurrent_changes_keep_all_bits_and_the_lifetime() -> None:
+    clients = Clients(3)
+    everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(2)]
+    everyone[0].together(("SET", "bits", "", "EX", 1000), ("SET", "none", ""))
+    for number, client in enumerate(everyone):
+        client.send(*[("SETBIT", "bits", 6 * step + number, 1) for step in range(4)])
+    assert [client.replies(3_000) for client in everyone] == [[0] * 4] * 6
+    assert everyone[0].call("GET", "bits") == b"\xff" * 3 and everyone[0].call("TTL", "bits") > 0
+    for number, client in enumerate(everyone):
+        client.send(("BITOP", "OR", "bits", "bits", "none"), ("BITFIELD", "bits", "SET", "u1", 24 + number, 1))
+    assert [client.replies(3_000)[1] for client in everyone] == [[0]] * 6
+    assert everyone[0].call("BITCOUNT", "bits") == 30
+
+
+def test_an_always_writable_bucket_refuses_what_could_lose_a_bit() -> None:
+    client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
+    client.call("SET", "bits", b"\x0f")
+    for command in (
+        ("SETBIT", "bits", 0, 1),
+        ("BITFIELD", "bits", "SET", "u1", 0, 1),
+        ("BITOP", "NOT", "bits", "bits"),
+    ):
+        assert "conflicts=none" in client.call(*command)
+    assert client.together(("BITOP", "NOT", "other", "bits"), ("BITPOS", "other", 0)) == [1, 4]
+
+
+def test_the_largest_bitmap() -> None:
+    clients = Clients()
+    client, bits = clients.client(), 8 * clients.servers[1].value_bytes_max
+    assert client.call("SETBIT", "bits", bits, 1).startswith("ERR bit offset is not an integer or out of range")
+    assert client.call("SETBIT", "bits", bits - 3, 1) == 0
+    assert client.together(("BITCOUNT", "bits", 5, -1, "BIT"), ("BITPOS", "bits", 1, 1)) == [1, bits - 3]

@@ -1,0 +1,68 @@
+"""Scans behind a load balancer, for cluster clients, and for users with few buckets."""
+
+from __future__ import annotations
+
+from itertools import cycle
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
+from tests.unit.isolated_sessions import Client, Clients
+from tests.unit.user_examples import PASSWORD, user
+
+NAMES = sorted(b"%b%d" % (bucket, number) for bucket in (b"", b"carts:", b"stock:") for number in range(12))
+
+
+def scanned(clients: list[Client], *command: Any) -> list[bytes]:
+    """Each page is asked of the next client."""
+    cursor, found = b"0", []
+    for client in cycle(clients):
+        cursor, page = client.call(*command, cursor, "COUNT", 5)
+        found += page
+        if cursor == b"0":
+            break
+    return sorted(found)
+
+
+@pytest.fixture
+def clients() -> Clients:
+    clients = Clients(3)
+    assert clients.client().call("MSET", *[part for name in NAMES for part in (name, 1)]) == b"OK"
+    return clients
+
+
+def test_each_page_can_come_from_another_node(clients: Clients) -> None:
+    everyone = [clients.client(node) for node in (1, 2, 3)]
+    assert scanned(everyone, "SCAN") == NAMES
+    members = sorted(b"%d" % number for number in range(400))
+    everyone[0].call("SADD", "set", *members)
+    assert scanned(everyone, "SSCAN", "set") == members
+
+
+def test_a_node_that_has_missed_a_cursor_asks_for_it(clients: Clients) -> None:
+    cursor, _ = clients.client(1).call("SCAN", 0, "COUNT", 5)
+    expected = clients.client(1).call("SCAN", cursor, "COUNT", 100)
+    clients.servers[2].scan_cursors = ScanCursors(clients.servers[2].store, 10)
+    client = clients.client(2)
+    assert client.call("SCAN", cursor, "COUNT", 100) == expected
+    client.send(("SCAN", int(cursor) ^ 1))
+    assert client.replies(2_000)[0].startswith("ERR invalid cursor")
+    assert client.call("SPUBLISH", CURSOR_CHANNEL, "forged").startswith("ERR")
+
+
+def test_a_cluster_client_can_get_each_key_once(clients: Clients) -> None:
+    everyone = [clients.client(node) for node in (1, 2, 3)]
+    for client in everyone:
+        client.call("CLIENT", "SETNAME", "shop@slots")
+    parts = [scanned([client], "SCAN") for client in everyone]
+    assert all(parts) and sorted(name for part in parts for name in part) == NAMES
+
+
+def test_a_user_with_named_buckets_gets_full_pages_of_them(clients: Clients) -> None:
+    clients.servers[1].logins.renew({"shop": user(read=("carts", "empty", "stock"))})
+    client = clients.client()
+    client.call("AUTH", "shop", PASSWORD)
+    assert scanned([client], "SCAN") == [name for name in NAMES if b":" in name]
+    assert len(client.call("SCAN", 0, "COUNT", 15)[1]) == 15
+    assert len(client.call("SCAN", 0, "MATCH", "st*", "COUNT", 12)[1]) == 12
