@@ -46,8 +46,8 @@ class KeyPattern:
         """The buckets that can have matching keys, in order. None: the rights do not name them one by one."""
         if self.bucket != ALL_BUCKETS:
             return [self.bucket]
-        found = self.among(rights)
-        return None if any(right.endswith(b"*") for right in found) else list(found)
+        among = self.among(rights)
+        return None if any(right.endswith(b"*") for right in among) else list(among)
 
     def among(self, rights: list[bytes]) -> tuple[bytes, ...]:
         """Narrow a user's rights, which are names or prefixes with a `*`, to the buckets whose keys can match."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.oracle.words import one_of
 
 WORDS = {
+    # Keys of their own: changed bits could spell numbers that only Redis parses, such as "0x1".
+    "bits": one_of("{bits}2", "{bits}3", "{bits}4"),
     "bit": one_of(0, 1),
     "offset": one_of(0, 1, 7, 8, 13, 31, 64, 100),
     "place": one_of(0, 3, 9, 60, "#0", "#1", "#3"),
@@ -16,35 +18,41 @@ WORDS = {
 }
 
 COMMANDS = """
-GETBIT key offset
-GETBIT key junk
+SET bits value
+SET bits value
+GET bits
+DEL bits
 BITCOUNT key
-BITCOUNT key index index
-BITCOUNT key index index unit
-BITPOS key bit
-BITPOS key bit index
-BITPOS key bit index index
-BITPOS key bit index index unit
-BITPOS key 2
-BITOP operation {bits}1 key+
-BITOP NOT {bits}1 key
-BITOP NOT {bits}1 key key
-BITOP junk {bits}1 key
+BITOP operation {bits}1 key bits
+GETBIT bits offset
+GETBIT bits junk
+BITCOUNT bits
+BITCOUNT bits index index
+BITCOUNT bits index index unit
+BITPOS bits bit
+BITPOS bits bit index
+BITPOS bits bit index index
+BITPOS bits bit index index unit
+BITPOS bits 2
+BITOP operation {bits}1 bits+
+BITOP NOT {bits}1 bits
+BITOP NOT {bits}1 bits bits
+BITOP junk {bits}1 bits
 GET {bits}1
-BITFIELD key GET width place
-BITFIELD key GET u64 0
-BITFIELD key OVERFLOW junk
-BITFIELD key GET width
-BITFIELD_RO key GET width place GET width place
-BITFIELD_RO key SET width place 1
+BITFIELD bits GET width place
+BITFIELD bits GET u64 0
+BITFIELD bits OVERFLOW junk
+BITFIELD bits GET width
+BITFIELD_RO bits GET width place GET width place
+BITFIELD_RO bits SET width place 1
 """
 
 CONDITIONAL = """
-SETBIT key offset bit
-SETBIT key offset 2
-SETBIT key -1 bit
-BITOP operation key key+
-BITFIELD key SET width place amount GET width place
-BITFIELD key OVERFLOW overflow INCRBY width place amount INCRBY width place amount
-BITFIELD key OVERFLOW overflow SET width place amount
+SETBIT bits offset bit
+SETBIT bits offset 2
+SETBIT bits -1 bit
+BITOP operation bits bits+
+BITFIELD bits SET width place amount GET width place
+BITFIELD bits OVERFLOW overflow INCRBY width place amount INCRBY width place amount
+BITFIELD bits OVERFLOW overflow SET width place amount
 """

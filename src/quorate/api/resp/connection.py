@@ -370,8 +370,11 @@ class RespConnection:
         bodies = []
         while pending:
             body = pending[0].body
-            if body is None and self.blocked and pending[0] in self.blocked:
-                self.blocked[pending[0]].hand_over()
+            if body is None and self.blocked:
+                own, pop = next(iter(self.blocked.items()))
+                # A command that had to wait for its key has its place in its ticket.
+                if own is pending[0] or (own.ticket is not None and own.ticket.place is pending[0]):
+                    pop.hand_over()
                 body = pending[0].body
             if body is None and self._barrier is not None and self._barrier[0] is pending[0]:
                 action, self._barrier, self.runs_alone = self._barrier[1], None, False

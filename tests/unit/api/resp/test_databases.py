@@ -65,6 +65,7 @@ def test_transactions_pops_and_messages() -> None:
     zero.call("RPUSH", "jobs", "zero")
     other.call("RPUSH", "jobs", "one")
     assert one.replies(1_000) == [[b"jobs", b"one"]]
+    assert one.together(("RPUSH", "jobs", "own"), ("BLPOP", "jobs", 0)) == [1, [b"jobs", b"own"]]
     one.call("SUBSCRIBE", "news")
     zero.call("PUBLISH", "news", "for all databases")
     assert one.replies() == [[b"message", b"news", b"for all databases"]]
