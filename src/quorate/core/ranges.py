@@ -18,6 +18,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from quorate.core.keyspace import BUCKET_SUFFIX_BYTES
 from quorate.core.limits import (
     BUCKET_NAME_BYTES_MAX,
     KEY_BYTES_MAX,
@@ -35,7 +36,8 @@ CLOCKS_APART_MAX_MS: Final = 100 * 366 * 86_400_000
 message could use them up."""
 NUMBER_MAX: Final = 2**16 - 1
 """Of members: actors and hints have two bytes for it."""
-STORAGE_KEY_BYTES_MAX: Final = 3 + BUCKET_NAME_BYTES_MAX + KEY_BYTES_MAX
+STORED_BUCKET_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + BUCKET_SUFFIX_BYTES
+STORAGE_KEY_BYTES_MAX: Final = 3 + STORED_BUCKET_BYTES_MAX + KEY_BYTES_MAX
 
 Hash = Annotated[int, Meta(ge=0)]
 """Any 64 bits: a digest, a checksum, an operation id."""
@@ -57,11 +59,11 @@ Partitions = Annotated[list[Partition], Meta(max_length=SLOTS)]
 """Also nodes and leaves of a hash tree, of which there are fewer."""
 Sums = Annotated[bytes, Meta(max_length=8 * SLOTS)]
 """8 bytes for each of as many."""
-Bucket = Annotated[bytes, Meta(min_length=1, max_length=BUCKET_NAME_BYTES_MAX)]
+Bucket = Annotated[bytes, Meta(min_length=1, max_length=STORED_BUCKET_BYTES_MAX)]
 Key = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
 KeyPart = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
 """What a key begins with, or empty."""
-BucketOrAll = Annotated[bytes, Meta(max_length=BUCKET_NAME_BYTES_MAX)]
+BucketOrAll = Annotated[bytes, Meta(max_length=STORED_BUCKET_BYTES_MAX)]
 ListedKey = Annotated[bytes, Meta(max_length=STORAGE_KEY_BYTES_MAX)]
 """A key in a listing of one bucket, or of all (`keyspace.listed_key`)."""
 KeyBegin = Annotated[bytes, Meta(max_length=STORAGE_KEY_BYTES_MAX + 1)]

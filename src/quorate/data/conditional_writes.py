@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import is_same_key
 from quorate.core.limits import ISOLATED_KEYS_MAX
 from quorate.core.operations import FOREIGN_CONTEXT
 from quorate.core.record import EMPTY_CONTEXT, Context
@@ -68,9 +69,10 @@ async def _holds(inside: Session, condition: Condition) -> bool:
     found = await inside.get(condition.key)
     if condition.kind != IF_UNCHANGED:
         return found.found == (condition.kind == IF_PRESENT)
-    if condition.context.key_hash not in (0, _stored(inside, condition.key).context.key_hash):
+    given, own = condition.context.key_hash, _stored(inside, condition.key).context.key_hash
+    if given and not is_same_key(given, own):
         raise CallerError(FOREIGN_CONTEXT)
-    return found.context.clock == condition.context.clock
+    return given in (0, own) and found.context.clock == condition.context.clock
 
 
 def _stored(inside: Session, key: Key) -> GetResult:

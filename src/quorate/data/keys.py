@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from quorate.core.buckets import needs_serialised
 from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import is_same_bucket_generation
 from quorate.core.record import Context
 from quorate.core.store import KeyStore
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
@@ -45,3 +46,8 @@ def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
     becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)
     if becoming and not all(store.bucket_properties(bucket).serialised for bucket in buckets):
         raise Failed(CHANGING_KIND)
+
+
+def is_same_version(one: Context, other: Context) -> bool:
+    """True if two reads of a key have found it unchanged."""
+    return one.clock == other.clock and (not one.clock or is_same_bucket_generation(one.key_hash, other.key_hash))

@@ -14,7 +14,7 @@ from typing import Any
 
 from quorate.core import messages
 from quorate.core.buckets import DEFAULTS, BucketProperties, majority
-from quorate.core.keyspace import ALL_BUCKETS, split_storage_key
+from quorate.core.keyspace import ALL_BUCKETS, bucket_name, split_storage_key
 from quorate.core.messages import FLAG_REGISTER
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacement, JointPlacements, Scheme, changes_nothing
@@ -206,6 +206,8 @@ class ClusterView:
         self.region: str | None = None
         """This node's own; None: it is no member yet, and the first one serves it."""
         self._placements: dict[Scheme, list[Placement]] = {}
+        self.drained_version = 0
+        """No transaction needs a register that was dropped up to this ring version (`healing.dropped_buckets`)."""
         self.take_over(metadata)
 
     def _still_placed(self, ring: StagedRing) -> dict[Scheme, list[Placement]]:
@@ -225,6 +227,9 @@ class ClusterView:
     def take_over(self, metadata: ClusterMetadata) -> None:
         """Go by `metadata` from now on."""
         self.metadata = metadata
+        self.bucket_generations = metadata.bucket_generations
+        self.has_bucket_generations = metadata.bucket_generations.changed > 0
+        """False until a bucket is deleted or replaced: every bucket is then stored under its name."""
         self.ring = ring = metadata.ring
         self.version = ring.version
         """What requests between nodes carry."""
@@ -282,9 +287,22 @@ class ClusterView:
         return all(view.synced for view in self._views.values())
 
     def bucket(self, bucket: bytes) -> BucketView:
-        """The view of a bucket: its own properties if they were set, else the cluster's defaults."""
-        view = self._views.get(bucket)
+        """The view of a bucket, by its name or as it is stored: its own properties, or else the cluster's defaults."""
+        view = self._views.get(bucket_name(bucket) if self.has_bucket_generations else bucket)
         return self._default_view if view is None else view
+
+    def is_retired(self, key: bytes) -> bool:
+        """True if clients no longer reach the bucket generation of this storage key."""
+        return self.has_bucket_generations and self.bucket_generations.is_retired(split_storage_key(key)[1])
+
+    def discards(self, key: bytes) -> bool:
+        """True if the bucket generation of this storage key is dropped, and no transaction can need its records."""
+        if not self.has_bucket_generations:
+            return False
+        table, stored = self.bucket_generations, split_storage_key(key)[1]
+        return table.is_dropped(stored) and (
+            not self.bucket(stored).serialised or table.entry(bucket_name(stored)).changed <= self.drained_version
+        )
 
     def bucket_of(self, key: bytes) -> BucketView:
         """The same by a storage key."""

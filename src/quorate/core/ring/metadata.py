@@ -24,6 +24,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from quorate.core.bucket_generations import UNUSED, BucketGenerations
 from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable, majority
 from quorate.core.errors import CallerError, PeerError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
@@ -71,6 +72,12 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """Not encoded at the first level: old and new programs must encode a cluster's first ring to the same bytes."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
     """Set by the upgrade from data format 1, and not encoded otherwise."""
+    used_bucket_generations: BucketGenerations | msgspec.UnsetType = msgspec.UNSET
+    """From feature level 2, and not encoded until a bucket is deleted or replaced."""
+
+    @property
+    def bucket_generations(self) -> BucketGenerations:
+        return UNUSED if self.used_bucket_generations is msgspec.UNSET else self.used_bucket_generations
 
     @property
     def first_release_names(self) -> bool:

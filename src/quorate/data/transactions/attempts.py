@@ -17,7 +17,7 @@ from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
 from quorate.core.transactions import WRITE, CommitRequest, CommitResult
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key
+from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Session
 
 _CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
@@ -77,7 +77,7 @@ class Attempts:
         """If so, the keys had these versions together, at the moment between the two rounds of reads."""
 
         async def is_unchanged(key: Key) -> bool:
-            return (await self._session.get(key)).context.clock == seen[key].clock
+            return is_same_version((await self._session.get(key)).context, seen[key])
 
         return len(seen) < 2 or all(await for_each(self._session, list(seen), is_unchanged))
 

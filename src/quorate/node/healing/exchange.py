@@ -277,7 +277,7 @@ class Exchange:
         leaves = list(range(self._leaf_count)) if tree.root == 0 else await self._differing_leaves(found)
         after, limit = b"", b""
         if self._bucket:
-            after, limit = bounds_of_bucket(found.partition, self._bucket)
+            after, limit = bounds_of_bucket(found.partition, self._view.bucket_generations.live(self._bucket))
         while leaves:
             after = await self._reconcile(found, leaves, after, limit)
             if after == limit:

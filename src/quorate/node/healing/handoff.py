@@ -193,6 +193,9 @@ class Handoff:
             self._ports.count("hints_damaged")
             self._on_outcome(home, delivery, stored_key, stored, gone=True)
             return
+        if self._view.discards(split_hint_key(stored_key)[1]):
+            self._on_outcome(home, delivery, stored_key, stored, gone=True)
+            return
         targets = self._targets(home, stored_key, delivery.redirected)
         if not targets:
             self._on_outcome(home, delivery, stored_key, stored, gone=False)

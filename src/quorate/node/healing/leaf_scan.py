@@ -87,7 +87,7 @@ class LeafScan:
     def _is_of_these(self, key: bytes) -> bool:
         if not self._leaves[leaf_of(key, self._leaf_count)] or not is_storage_key(key, self._partitions):
             return False
-        return self._storage.trees.scheme_of(key) == self._n
+        return self._storage.trees.scheme_of(key) == self._n and not self._storage.discards(key)
 
     def _show(self, key: bytes, stored: bytes, see: See) -> bool:
         try:

@@ -17,11 +17,12 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.core.bucket_generations import NOT_STAGED
 from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.conversion import settled
 from quorate.core.errors import StorageError
-from quorate.core.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
+from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.core.limits import (
     BYTES_PER_MS_MIN,
     EXCHANGE_RECORDS_PER_OPERATION,
@@ -41,6 +42,7 @@ from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answers, pause, run, together
 from quorate.node.ports import Ports
 from quorate.node.serving.coordinator import Coordinator
+from quorate.node.storage.bucket_ranges import first_bucket
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView, Placement
 
@@ -97,17 +99,26 @@ class Restoring:
         try:
             self._storage.commits.flush()
             if not bucket:
-                found = bool(self._storage.hints.by_home) or self._holds(b"", _END)
+                found = bool(self._storage.hints.by_home) or await self._holds_live_bucket()
             else:
                 found = False
                 for partition in range(self._view.ring.partitions):
-                    prefix = storage_key(partition, bucket, b"")
+                    prefix = storage_key(partition, self._view.bucket_generations.live(bucket), b"")
                     found = found or self._holds(prefix, prefix_end(prefix))
                     if partition % PARTITIONS_PER_TURN == 0:
                         await pause(self._ports, 0)
         except StorageError as error:
             return Failure("unavailable", str(error))
         return Admin({"empty": not found})
+
+    async def _holds_live_bucket(self) -> bool:
+        start = b""
+        while prefix := first_bucket(self._ports.engine, start, _END):
+            if self._view.bucket_generations.is_live(prefix[3:]):
+                return True
+            start = prefix_end(prefix)
+            await pause(self._ports, 0)
+        return False
 
     def _holds(self, start: bytes, end: bytes) -> bool:
         return next(self._ports.engine.scan(Space.DATA, start, end), None) is not None
@@ -129,6 +140,10 @@ class Restoring:
 
     async def _take(self, records: Sequence[RestoredRecord]) -> Admin | Failure:
         await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
+        table = self._view.bucket_generations
+        records = [(table.live(one) if one == bucket_name(one) else one, key, body) for one, key, body in records]
+        if any(table.is_retired(bucket) for bucket, _, _ in records):
+            return Failure("caller", NOT_STAGED)
         try:
             writes = [_Restored(self._view, record, self._ports.clock.wall_ms()) for record in records]
         except msgspec.DecodeError as error:

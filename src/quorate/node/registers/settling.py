@@ -49,7 +49,7 @@ class Settling:
             if not _is_here(view, key):
                 if ballot.ring_version < view.version:
                     self._promises.drop(key)  # Whatever comes for this key has a later ballot.
-            elif ended < ENDED_AT_ONCE_MAX:
+            elif ended < ENDED_AT_ONCE_MAX and not view.is_retired(key):
                 ended += 1
                 self._ports.count("register_writes_ended")
                 self._coordinator.queues.do(key, self._end(key), 0, REQUEST_TIMEOUT_DEFAULT_MS, lambda result: None)
@@ -71,4 +71,4 @@ class Settling:
 def _is_here(view: ClusterView, key: bytes) -> bool:
     """Is `key` a register still, and this node a replica of it?"""
     bucket = view.bucket_of(key)
-    return bucket.serialised and bucket.placement_of(key).coordinates
+    return bucket.serialised and bucket.placement_of(key).coordinates and not view.discards(key)

@@ -40,13 +40,17 @@ async def survey(
     asked = [member for member in view.other_numbers if peers.usable(member)]
     reports = await answers(peers, asked, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS)
     absent = [member for member in view.other_numbers if member not in reports]
+    table = view.bucket_generations
+    changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
+    if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
+        return Survey(absent, False)  # Other bucket generations have records that count.
     # Hints before records: a hint that is delivered in between is then seen at least once.
     awaiting = peers.names(list(hints.by_home))
     for reply in reports.values():
         awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]
     if not set(awaiting) <= set(peers.names(absent)):
         return Survey(absent, None)
-    listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else bucket, view.ring.partitions
+    listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
     scans = []
     for first in range(0, partitions, SCAN_PARTITIONS_MAX):
         positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]

@@ -19,7 +19,7 @@ from quorate.core.conversion import settled
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import is_storage_key, prefix_end, storage_key
+from quorate.core.keyspace import bucket_prefixes, is_storage_key, prefix_end
 from quorate.core.limits import (
     BYTES_PER_MS_MIN,
     HOLDS_ENTRIES_MAX,
@@ -132,7 +132,8 @@ class Conversion:
             raise _PlanEnded
 
     def _is_converted(self, key: bytes) -> bool:
-        return is_storage_key(key, self._view.ring.partitions) and self._view.bucket_of(key).converting
+        view = self._view
+        return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
     async def _spread_hints(self, rank: RingRank) -> None:
         """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
@@ -175,9 +176,9 @@ class Conversion:
 
     def _ranges(self, bucket: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         for partition in range(int.from_bytes(start[:2].ljust(2, b"\0"), "big"), self._view.ring.partitions):
-            prefix = partition.to_bytes(2, "big") if bucket == DEFAULTS else storage_key(partition, bucket, b"")
-            if start < prefix_end(prefix):
-                yield max(start, prefix), prefix_end(prefix)
+            for prefix in [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket):
+                if start < prefix_end(prefix):
+                    yield max(start, prefix), prefix_end(prefix)
 
     def _copy_in_record(self, key: bytes, stored: bytes) -> _Copy | None:
         try:

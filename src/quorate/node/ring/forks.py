@@ -93,6 +93,8 @@ class RingForks:
             if isinstance(reply, Failure):
                 words = " ".join(f"{name}={text}" for name, text in changes.items())
                 log.error("%s of bucket '%s' is lost: %s", words, bucket.decode(errors="replace"), reply.message)
+        if not await self._keep_bucket_generations(theirs):
+            return False
         lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
         if lost_users:
             names = ", ".join(lost_users[:USERS_SHOWN_MAX])
@@ -100,6 +102,23 @@ class RingForks:
         if theirs.ring.members != view.ring.members:
             log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
         return True
+
+    async def _keep_bucket_generations(self, theirs: ClusterMetadata) -> bool:
+        """Nodes may have removed what the other ring has dropped, and hold writes in what it has made live."""
+
+        def merged(present: ClusterMetadata) -> ClusterMetadata:
+            ring = replace(present.ring, version=present.ring.version + 1)
+            table = present.bucket_generations.merged(theirs.bucket_generations, ring.version)
+            return replace(present, ring=ring, used_bucket_generations=table)
+
+        present = self._view.metadata
+        try:
+            if merged(present).bucket_generations is present.bucket_generations:
+                return True
+        except CallerError as error:
+            log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)
+            return True
+        return await self._decisions.decided(merged) is None
 
     def _set(self, bucket: bytes, changes: dict[str, str]) -> Wait[Admin | Failure]:
         return Wait(lambda resume: self._buckets.set(bucket, changes, resume))

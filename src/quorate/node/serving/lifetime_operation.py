@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, IF_KEY_PRESENT, Change
@@ -56,6 +58,9 @@ class LifetimeOperation:
         bucket = coordinator.view.bucket(request.bucket)
         partition, placement = coordinator.place(bucket, request.bucket, request.key)
         key = storage_key(partition, request.bucket, request.key)
+        if coordinator.view.is_retired(key):
+            coordinator.change_lifetime(replace(request, timeout_ms=self._left_ms()), self._reply)
+            return
         # A node without a replica only knows what it keeps for others.
         r = bucket.properties.r_before_write + (not placement.coordinates)
         get = GetOperation(coordinator, bucket, placement, key, r, self._left_ms())

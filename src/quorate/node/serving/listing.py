@@ -332,6 +332,9 @@ class Listing:
     def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
         """The keys of `merged` that may be live."""
         view = self._coordinator.view
+        if view.has_bucket_generations:
+            is_live = view.bucket_generations.is_live
+            merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
         if not view.has_registers:
             return [(partition, item.key, item.digest) for item in merged if item.live]
         candidates = []

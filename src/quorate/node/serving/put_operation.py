@@ -34,6 +34,7 @@ from quorate.core.messages import (
 )
 from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.core.store import Failure, PutResult
+from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_plan import PutPlan, next_fallback, plan_again
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.serving.witnesses import Witnesses
@@ -416,8 +417,9 @@ class PutOperation(PutTally):
         self.uncovered.clear()
         partition, name, _ = split_storage_key(self.key)
         bucket = coordinator.view.bucket(name)
-        if bucket.serialised:  # Another write may have been decided without this one, and would stay.
-            self._answer(coordinator.peers.failure("unknown", WITHOUT_CONFLICTS, []), [])
+        retired = coordinator.view.is_retired(self.key)
+        if retired or bucket.serialised:  # No read would find it, or another write may have been decided without it.
+            self._answer(coordinator.peers.failure("unknown", RETIRED if retired else WITHOUT_CONFLICTS, []), [])
             self._close()
             return
         coordinator.load.in_flight -= 1

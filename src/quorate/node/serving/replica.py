@@ -48,6 +48,7 @@ from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
+from quorate.node.storage.bucket_ranges import live_records
 from quorate.node.storage.records import CommitCallback
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
@@ -317,7 +318,11 @@ class Replica:
             end = min(end, listed_key(position.partition, bucket, position.end))
         keys: list[ScannedKey] = []
         dead: ScannedKey | None = None
-        for stored_key, stored in self._engine.scan(Space.DATA, begin, end, message.reverse):
+        mixed = bucket == ALL_BUCKETS and self._view.has_bucket_generations
+        records = self._engine.scan(Space.DATA, begin, end, message.reverse)
+        if mixed:
+            records = live_records(self._engine, self._view.bucket_generations, begin, end, message.reverse)
+        for stored_key, stored in records:
             if budget.spent():
                 if dead is not None:
                     keys.append(dead)
@@ -328,6 +333,9 @@ class Replica:
                 continue  # An earlier release has stored it, and no peer takes it for a key.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
+            if mixed and not self._view.bucket_generations.is_live(split_storage_key(stored_key)[1]):
+                dead = ScannedKey(found.key, found.digest, False)
+                continue
             if is_register and not self._is_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             dead = None if found.live or is_register else found

@@ -28,6 +28,7 @@ class Storage:
     """Of one node."""
 
     __slots__ = (
+        "_view",
         "cache",
         "commits",
         "epochs",
@@ -50,6 +51,7 @@ class Storage:
     ) -> None:
         """`on_failure`: the disk has failed. Raises `StorageError`."""
         engine, clock, options = ports.engine, ports.clock, ports.options
+        self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.stamps = StampStore(engine, self.commits)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
@@ -87,7 +89,13 @@ class Storage:
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
         """Take in a copy of a record that another node holds; `callback(argument, durable)` follows. Raises
         `StorageError`, `PeerError`."""
-        if bucket.serialised:
+        if self._view.discards(key):
+            callback(argument, True)
+        elif bucket.serialised:
             self.registers.learn(key, body, bucket.synced, callback, argument)
         else:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+
+    def discards(self, key: bytes) -> bool:
+        """True if the record under `key` belongs to a dropped bucket generation, and is not repaired any more."""
+        return self._view.discards(key)

@@ -32,7 +32,7 @@ from quorate.core.admission.background import BackgroundAdmission
 from quorate.core.buckets import DEFAULTS
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.keyspace import is_storage_key, prefix_end, storage_key
+from quorate.core.keyspace import bucket_name, bucket_prefixes, is_storage_key, prefix_end
 from quorate.core.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATION
 from quorate.core.merkle.trees import Forest, HashTree, Update, leaves_per_partition
 from quorate.core.ports import Clock, Engine, Scheduler, Space
@@ -153,7 +153,7 @@ class Trees:
 
     def scheme_of(self, key: bytes) -> Scheme:
         """The scheme of the bucket of a storage key."""
-        return self._special.get(key[3 : 3 + key[2]], self._default_scheme)
+        return self._special.get(bucket_name(key[3 : 3 + key[2]]), self._default_scheme)
 
     def counts_as_absent(self, key: bytes) -> bool:
         """Is the record under `key` known to be damaged, and in no tree?"""
@@ -314,7 +314,7 @@ class Trees:
         if walked is None or key <= walked:
             scheme = self.scheme_of(key)
             if partition in self._moving:
-                scheme = self._moved.get(key[3 : 3 + key[2]], scheme)
+                scheme = self._moved.get(bucket_name(key[3 : 3 + key[2]]), scheme)
             self._forests[scheme].update(key, delta)
 
     def _remember_damaged(self, key: bytes) -> None:
@@ -383,8 +383,8 @@ class Trees:
     def _move(self, partition: int) -> int:
         """Take the records of the moved buckets out of the trees that hold them, and into those where they belong."""
         count = 0
-        for bucket, holder in self._moved.items():
-            prefix = storage_key(partition, bucket, b"")
+        moved = {one: holder for bucket, holder in self._moved.items() for one in bucket_prefixes(partition, bucket)}
+        for prefix, holder in moved.items():
             damaged = self._holds_damaged(prefix)
             digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
             count += len(digests)

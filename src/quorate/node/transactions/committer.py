@@ -33,6 +33,7 @@ from quorate.core.transactions import (
 from quorate.node.peers.steps import pause, run, together
 from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.live_buckets import is_refusal
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
 
@@ -57,16 +58,24 @@ class Committer:
         if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
+        if self._coordinator.view.has_bucket_generations:
+            writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
+            reads = {self._live(key): seen for key, seen in request.reads.items()}
+            request = request._replace(writes=writes, reads=reads)
         commit = _Commit(self._coordinator, request, self._distance_ms())
         run(self._backup_pause.outside(lambda: self._run(commit, reply)), _ignore)
 
     def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
         step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), limits.INTENT_WAIT_MS_MAX))
-        request = PutRequest(*key, timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
+        request = PutRequest(*self._live(key), timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
         self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
-        run(send_to_all(self._coordinator, keys, Step(RELEASE, ticket=ticket)), _ignore)
+        run(send_to_all(self._coordinator, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
+
+    def _live(self, key: KeyName) -> KeyName:
+        """Intents and marks name stored buckets, so they stay valid when a bucket is deleted or replaced."""
+        return self._coordinator.view.bucket_generations.live(key[0]), key[1]
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         coordinator = self._coordinator
@@ -158,7 +167,7 @@ class _Commit:
                     self._outcomes.append(answer.outcomes)
             for answer in answers:
                 if isinstance(answer, Failure) and answer.kind != "unknown":
-                    return answer
+                    return _AGAIN if is_refusal(answer) else answer
             if not all(isinstance(answer, PutResult) and answer.done for answer in answers):
                 return _AGAIN
         return None
@@ -167,6 +176,9 @@ class _Commit:
         """Write the primary. If that gets no answer, find out whether it was written."""
         if self._since_began() > limits.COMMIT_MS_MAX:
             return _AGAIN  # An abort may have left a tombstone, and that could be collected by now.
+        table = self._coordinator.view.bucket_generations
+        if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
+            return _AGAIN
         keys = tuple([_name(write) for write in self._request.writes if write is not self._primary])
         step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=keys, finished=finished)
         since_sent = _stopwatch(self._coordinator)
@@ -174,7 +186,7 @@ class _Commit:
         if isinstance(answer, PutResult):
             return CommitResult(True, self._outcomes) if answer.done else _AGAIN
         if answer.kind != "unknown":
-            return answer
+            return _AGAIN if is_refusal(answer) else answer
         while since_sent() < max(limits.ISOLATED_MS_MAX, self._request.resolve_ms):
             verdict = await ask_primary(self._coordinator, self.intent, CONCLUDE)
             if verdict == COMMITTED:

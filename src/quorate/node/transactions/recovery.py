@@ -9,7 +9,7 @@ Both are safe at any time, because the primary decides. Times only keep them fro
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 
 from quorate.core import limits
@@ -50,6 +50,20 @@ class Recovery:
     async def finish(self, key: bytes, pending: Pending) -> bool:
         """Resolve the intent and remove the marks that a copy of `key` has. False: try again later."""
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
+
+    async def resolve_marked(self, key: bytes, marks: Sequence[CommitMark]) -> bool:
+        """Resolve all intents of the transactions with these marks, also of those whose commit has lost. Afterwards no
+        node needs the primary `key`. False: try again later."""
+
+        async def resolve() -> bool:
+            for mark in marks:
+                intent = Intent(mark.transaction, self._ports.number, _name(key), _NO_VERSION)
+                verdict = await self._verdict(intent, CHECK)
+                if verdict is None or not await send_to_all(self._coordinator, mark.keys, _resolution(intent, verdict)):
+                    return False
+            return True
+
+        return await self._backup_pause.outside(resolve)
 
     # For requests that wait.
 

@@ -30,7 +30,7 @@ from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.intents import restored
-from quorate.core.keyspace import canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
+from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
@@ -68,20 +68,24 @@ class BackupReader:
         self.damaged = 0
         """Records and blocks that could not be read."""
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
-        self._bucket = bucket
+        self._bucket_generations = backup.newest.cluster().bucket_generations
+        self._bucket = self._bucket_generations.live(bucket) if bucket else b""
         self._newest = backup.newest.cluster().read_table()
         self._tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
 
     def records(self) -> Iterator[StoredRecord]:
-        """(storage key, body) of each key, in order."""
+        """(storage key, body) of each key in a live bucket generation, under the bucket's name."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for node in self._snapshots for stream in self._streams(node)]
         for key, merged in merged_records(streams, self._is_register):
-            body = restored(key, merged, body_of)
+            partition, stored, own_key = split_storage_key(key)
+            if not self._bucket_generations.is_live(stored):
+                continue
+            body, name = restored(key, merged, body_of), bucket_name(stored)
             if not body.startswith(_NEVER_WRITTEN, 1):
-                yield key, _resolved(body) if resolves(split_storage_key(key)[1]) else body
+                yield storage_key(partition, name, own_key), _resolved(body) if resolves(name) else body
 
     def _body_of(self, name: KeyName) -> bytes | None:
         """The record of one register, also of a bucket that is not being read."""
@@ -94,7 +98,7 @@ class BackupReader:
         return joined(bodies) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
-        return self._newest.properties(split_storage_key(key)[1]).serialised
+        return self._newest.properties(bucket_name(split_storage_key(key)[1])).serialised
 
     def _resolves(self, bucket: bytes) -> bool:
         """True if the bucket showed only the last write. Its losers must not return as siblings."""

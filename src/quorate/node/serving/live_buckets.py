@@ -1,0 +1,113 @@
+"""Directs clients' requests to the live bucket generation (`core.bucket_generations`).
+
+A request arrives with a bucket's name, and continues with the stored bucket. If that is retired while the request is
+under way, a read starts again in the live one. So does a write that has done nothing yet. A write that may have been
+stored ends as unknown: repeating it could bring back a value that was deleted with its bucket.
+
+The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
+
+The coordinator calls this only in a cluster that has deleted or replaced a bucket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from quorate.core.changes import IF_UNCHANGED
+from quorate.core.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
+from quorate.core.record import Context
+from quorate.core.store import Failure, GetRequest, PutRequest
+from quorate.core.transactions import COMMIT, GUARD, PREPARE, RESERVE, is_ordinary
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+    from quorate.node.serving.key_queues import WaitingRequest
+
+Reply = Callable[[Any], None]
+
+RETIRED: Final = "the bucket has just been deleted or replaced"
+RING_DELAY_MS: Final = 50
+"""How long a write waits for the ring by which another node has refused it."""
+_NO_VERSION: Final = {1: 1}
+"""No key has it: member 0 does not exist."""
+
+
+def is_refusal(result: object) -> bool:
+    """True if a request did nothing because its bucket generation is retired."""
+    return isinstance(result, Failure) and result.kind == "unavailable" and result.message == RETIRED
+
+
+def _needs_live(request: GetRequest | PutRequest) -> bool:
+    """False for the steps that finish a transaction."""
+    step = request.step if isinstance(request, PutRequest) else None
+    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
+
+
+class LiveBuckets:
+    """Of one coordinator."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._view = coordinator.view
+
+    def of_get(self, request: GetRequest) -> GetRequest:
+        table = self._view.bucket_generations
+        if not table.is_retired(request.bucket):
+            return request
+        return replace(request, bucket=table.live(bucket_name(request.bucket)))
+
+    def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
+        """The put to coordinate, and its callback. None: it is refused, and has its reply."""
+        table = self._view.bucket_generations
+        if not _needs_live(request):
+            return request, reply
+        if not table.is_retired(request.bucket):
+            return self._with_own_context(request), reply
+        may_be_done = request.delivery is not None and request.delivery.attempt > 0
+        if may_be_done or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
+            reply(Failure("unavailable", RETIRED))
+            return None
+        live = replace(request, bucket=table.live(request.bucket))
+        return self._with_own_context(live), partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+
+    def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
+        """True if the caller must fail these requests with `RETIRED`. Those that did nothing then start again."""
+        if not self._view.bucket_generations.is_retired(split_storage_key(key)[1]):
+            return False
+        ended = [one for one in waiting if _needs_live(one.request)]
+        for one in ended:
+            one.reply = partial(self._again, one.request, one.reply)
+        return bool(ended)
+
+    def _again(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
+        if not is_refusal(result):
+            reply(result)
+        elif isinstance(request, GetRequest):
+            self._coordinator.get(request, reply)
+        else:
+            self._coordinator.put(request, reply)
+
+    def _on_put(
+        self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
+    ) -> None:
+        if is_refusal(result) and self._view.bucket_generations.live(request.bucket) != tried:
+            self._coordinator.put(request, reply, remaining_ms)
+        elif is_refusal(result) and may_wait:
+            again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)
+            self._coordinator.ports.scheduler.call_later(RING_DELAY_MS, again)
+        else:
+            reply(result)
+
+    def _with_own_context(self, request: PutRequest) -> PutRequest:
+        """A context from another bucket generation has seen nothing of this one, and meets no condition in it."""
+        seen = request.context
+        if seen is None or not seen.key_hash:
+            return request
+        own = key_hash(storage_key(0, request.bucket, request.key))
+        if seen.key_hash == own or not is_same_key(seen.key_hash, own):
+            return request
+        return replace(request, context=Context(_NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))

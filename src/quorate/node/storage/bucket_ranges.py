@@ -1,0 +1,34 @@
+"""Finds the buckets in a node's records without reading all their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from quorate.core.bucket_generations import BucketGenerations
+from quorate.core.keyspace import prefix_end
+from quorate.core.ports import Engine, Space
+
+
+def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
+    """The common prefix (partition, length and stored bucket) of the first range of records from `start` on; empty if
+    there is none before `end`. Raises `StorageError`."""
+    for key, _ in engine.scan(Space.DATA, start, end):
+        if len(key) > 3 and 0 < key[2] <= len(key) - 3:
+            return key[: 3 + key[2]]
+    return b""
+
+
+def live_records(
+    engine: Engine, table: BucketGenerations, start: bytes, end: bytes, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """As `Engine.scan`, but with only the first record of each bucket generation that is not live. The caller counts
+    that one against its limits, and ignores it."""
+    while start < end:
+        for key, stored in engine.scan(Space.DATA, start, end, reverse):
+            yield key, stored
+            if len(key) > 3 and not table.is_live(key[3 : 3 + key[2]]):
+                prefix = key[: 3 + key[2]]
+                start, end = (start, prefix) if reverse else (prefix_end(prefix), end)
+                break
+        else:
+            return
