@@ -28,8 +28,8 @@ FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))
 class Nodes:
     """Nodes 1 to `count` on loopback."""
 
-    def __init__(self, path: Path, count: int, engine: Any) -> None:
-        self.plan = plan_cluster(path, count, free_base_port(count), engine)
+    def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None) -> None:
+        self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s)
         self.members = self.plan.cluster.ring.members
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 

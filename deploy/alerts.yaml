@@ -166,6 +166,14 @@ groups:
         annotations:
           summary: "Some replicas on {{ $labels.instance }} were not compared for {{ $value | humanizeDuration }}"
 
+      - alert: QuorateRemovalBacklog
+        expr: quorate_removal_backlog_records > 10000
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanize }} deleted or expired keys are overdue for removal on {{ $labels.instance }}"
+
       # Changes of members and buckets
       - alert: QuorateChangeStuck
         expr: |

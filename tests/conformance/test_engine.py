@@ -102,6 +102,13 @@ def test_put_overwrite_and_delete(lab: Lab) -> None:
     engine.write([])
 
 
+def test_many_keys_are_read_in_the_order_given(lab: Lab) -> None:
+    engine = lab.open()
+    engine.write([(Space.DATA, b"a", b"1"), (Space.DATA, b"c", b"3"), (Space.META, b"b", b"2")])
+    assert engine.get_many(Space.DATA, [b"c", b"b", b"a", b"c"]) == [b"3", None, b"1", b"3"]
+    assert engine.get_many(Space.DATA, []) == []
+
+
 def test_values_are_any_bytes(lab: Lab) -> None:
     engine = lab.open()
     values = {b"empty": b"", b"zeros": bytes(100), b"\x00": b"\xff", b"large": b"x" * 3_000_000}

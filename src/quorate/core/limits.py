@@ -349,7 +349,6 @@ COLLECT_BATCHES_IN_FLIGHT_MAX: Final = 16
 """Batches that a node asks about at a time, for each of the two questions."""
 COLLECT_WAITING_BYTES_MAX: Final = 128 * MIB
 """Of the compressed batches that wait for their second question. When they reach this, the sweep waits."""
-COLLECT_BATCHES_PROVEN_MAX: Final = 256
 COLLECT_ATTEMPTS_MAX: Final = 3
 COLLECT_PROOFS_REMEMBERED_MAX: Final = 262_144
 """Batches of all members for which a node remembers when it confirmed them. Each member may have its share waiting."""

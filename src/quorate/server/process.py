@@ -61,6 +61,7 @@ from quorate.server.network.draining import drain
 from quorate.server.network.listeners import BACKLOG, bind
 from quorate.server.network.logins import make_logins
 from quorate.server.network.peer_certificate import peer_tls, renewing
+from quorate.server.runtime.compactor import Compactor
 from quorate.server.runtime.loop_lag import LoopLag
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
@@ -167,6 +168,7 @@ class NodeProcess:
         self._exit_code = 0
         self._copy_store: Callable[[Path, Callable[[], None]], None] | None = None
         """Copies the store; None if it is in memory."""
+        self._compactor: Compactor | None = None
 
     async def run(self, clients: socket.socket, web: socket.socket) -> int:
         """Serve until the process is stopped; returns the exit code."""
@@ -183,6 +185,8 @@ class NodeProcess:
             await self._serve(loop, scheduler, engine, clients, web)
         finally:
             scheduler.close()  # Whatever is under way ends here, and not at the closed store.
+            if self._compactor is not None:
+                self._compactor.stop()
             try:
                 engine.close()
             except StorageError as error:
@@ -221,6 +225,7 @@ class NodeProcess:
         backups = self._make_backups(node, scheduler)
         resp, http = self._make_interfaces(node, clock, scheduler, backups)
         self._make_changeable(node, resp, http)
+        self._start_compactor(node)
         lag = LoopLag(loop)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         transport.set_members(node.ring().members, node.ring().departed)
@@ -318,6 +323,11 @@ class NodeProcess:
         transport.attach(node)
         return node
 
+    def _start_compactor(self, node: Node) -> None:
+        if self._compactor is not None:
+            node.sweep.on_pass = self._compactor.on_sweep
+            self._compactor.start(lambda: node.fence.broken)
+
     def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:
         if self._copy_store is None:
             return None
@@ -374,6 +384,8 @@ class NodeProcess:
                 "node": identity.name,
                 "cluster_id": identity.cluster_id,
             },
+            disk_bytes=None if self._compactor is None else self._compactor.usage.disk_bytes,
+            compactions=0 if self._compactor is None else self._compactor.compactions,
             certificate_expires_s=None if self._tls is None else self._tls.certificate.expires_s,
             unencrypted=sum(not client.encrypted for client in resp.connections.values())
             + sum(not client.encrypted for client in http.clients),
@@ -405,6 +417,7 @@ class NodeProcess:
             self._directory.store_path, scheduler.deliver, block_cache_bytes=self._cache_bytes.blocks
         )
         self._copy_store = engine.copy_to
+        self._compactor = Compactor(engine.space())
         return engine
 
     def _check_store(self, node: Node) -> None:

@@ -113,6 +113,18 @@ tests:
           - exp_labels: {severity: warning, job: quorate, instance: b}
             exp_annotations: {summary: b has received nothing for the current change in 30 minutes}
 
+  - name: Node a falls behind with removals, and node b catches up.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_removal_backlog_records{job="quorate", instance="a"}', values: 50000x40}
+      - {series: 'quorate_removal_backlog_records{job="quorate", instance="b"}', values: 50000x10 0x30}
+    alert_rule_test:
+      - alertname: QuorateRemovalBacklog
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a}
+            exp_annotations: {summary: 50k deleted or expired keys are overdue for removal on a}
+
   - name: Node c is the only one that missed a ring.
     interval: 1m
     input_series:

@@ -24,5 +24,8 @@ class Facts(msgspec.Struct, frozen=True):
     """`version`, `engine`, `node`, `cluster_id`."""
     unencrypted: int = 0
     """Clients without TLS."""
+    disk_bytes: int | None = None
+    """Of the store's tables and logs. None: the store is in memory."""
+    compactions: int = 0
     certificate_expires_s: float | None = None
     """When clients no longer accept the node's certificate, in seconds since 1970. None: there is none."""

@@ -44,6 +44,7 @@ from quorate.adapters.storage.rocksdb_options import (
     purging,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
+from quorate.adapters.storage.rocksdb_space import RocksDbSpace
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
@@ -180,6 +181,10 @@ class RocksDbEngine:
             fraction = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
             self._free_measured = (now, fraction)
         return fraction
+
+    def space(self) -> RocksDbSpace:
+        """For a thread of its own, which must have ended before `close`."""
+        return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
 
     def purge(self, space: Space) -> None:
         """Remove from the disk what was replaced or deleted in `space`, such as former secrets. Blocks."""

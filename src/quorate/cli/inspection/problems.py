@@ -8,6 +8,8 @@ from typing import Any
 from quorate.cli.output.regions import regions_behind
 
 NAMES_SHOWN_MAX = 6
+BACKLOG_SHOWN_MIN = 1_000
+"""A few keys are late whenever replicas differ."""
 Document = dict[str, Any]
 
 
@@ -39,7 +41,7 @@ def problems_of(document: Document) -> list[str]:
     if supported > document.get("feature_level", supported):
         lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
-    return lines + others + regions_behind(document) + _awaited(document)
+    return lines + others + regions_behind(document) + _backlog(reports) + _awaited(document)
 
 
 def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
@@ -69,6 +71,14 @@ def warning_text(warning: Document) -> str:
 def is_refused(warning: Document) -> bool:
     """Does the bucket serve nothing until an operator acts?"""
     return bool(warning.get("refused"))
+
+
+def _backlog(reports: dict[str, Document]) -> list[str]:
+    backlogs = {name: count for name, report in reports.items() if (count := report.get("sweep", {}).get("backlog"))}
+    total = sum(backlogs.values())
+    if total < BACKLOG_SHOWN_MIN:
+        return []
+    return [f"About {total:,} deleted or expired keys are overdue for removal on {names_text(list(backlogs))}."]
 
 
 def _awaited(document: Document) -> list[str]:

@@ -174,25 +174,30 @@ class Sweep:
         self._collector.on_pass_ended()
         self.on_pass(self._size_bytes)
 
-    async def _walk(self, start: bytes, end: bytes, pause_ms: Callable[[int, int], float] | None = None) -> None:
-        """Go through the storage keys start ≤ key < end.
+    async def _walk(self, start: bytes, end: bytes, pause_ms: Callable[[int, int], float] | None = None) -> int:
+        """Go through the storage keys start ≤ key < end; returns how many there were.
 
         For a pass, `pause_ms(records, partition)` gives the pause after each chunk. Other walks have none.
         """
+        read = 0
         while start < end and not self._stopped:
             partition = start[0] << 8 | start[1]
             upto = min(end, (partition + SWEEP_CHUNK_PARTITIONS).to_bytes(2, "big"))
             count, size_bytes, last = self._chunk(start, upto)
+            read += count
             if pause_ms is not None:
                 self.records += count
                 self._size_bytes += size_bytes
-            await admission(self._ports, self._load.background, min(count, 1))
+            # A pass pays less: it is paced already, and clients that keep the node busy must not outrun it.
+            operations = min(count, 1) if pause_ms is not None else -(-count // SCAN_RECORDS_PER_OPERATION)
+            await admission(self._ports, self._load.background, operations)
             await self._propose()
             strays, self._strays = self._strays, []
             if strays:
                 await self._hand_over(strays)
             start = last + b"\x00" if last else upto
             await pause(self._ports, pause_ms(count, partition) if pause_ms is not None else 0)
+        return read
 
     async def _propose(self) -> None:
         while self._full and not self._stopped:
@@ -327,6 +332,7 @@ class Sweep:
         if left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
         while left and self._view.ring.transition is None and not self._stopped:
+            read = 0
             for partition in left:
                 if self._fence.broken or self._view.ring.transition is not None:
                     break
@@ -334,10 +340,12 @@ class Sweep:
                 if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in homes):
                     continue
                 try:
-                    await self._walk(partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big"))
+                    read += await self._walk(partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big"))
                 except StorageError as error:
                     log.error("partition %d could not be cleared out: %s", partition, error)
-            await pause(self._ports, CLEAR_INTERVAL_MS)
+            # If a replica keeps refusing, reading large partitions again and again must not take a whole core.
+            rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
+            await pause(self._ports, max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS)))
             left = self.kept_no_more()
 
     def _are_enough(self, count: int, homes: tuple[int, ...]) -> bool:

@@ -1,0 +1,53 @@
+"""What the benchmarks of removal share: a cluster with a short `grace`, and measurements of its nodes."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from local_nodes import Nodes, cpu_s
+
+GRACE_S = 5
+MIB = 1 << 20
+
+
+@contextmanager
+def short_grace_cluster(count: int) -> Iterator[Nodes]:
+    with tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder:
+        nodes = Nodes(Path(folder) / "data", count, "rocksdb", grace_s=GRACE_S)
+        try:
+            nodes.start()
+            nodes.wait_connected()
+            yield nodes
+        finally:
+            nodes.close()
+
+
+def disk_bytes(nodes: Nodes, number: int = 1) -> int:
+    """As `du` counts them, with space that files have reserved."""
+    path = nodes.plan.data_path(nodes.members[number - 1])
+    # `du` fails if a file disappears while it runs, and still prints the sum.
+    return 1024 * int(subprocess.run(["du", "-sk", path], capture_output=True, check=False).stdout.split()[0])
+
+
+def resident_bytes(nodes: Nodes, number: int = 1) -> int:
+    lines = Path(f"/proc/{nodes.pid(number)}/status").read_text().splitlines()
+    return next(1024 * int(line.split()[1]) for line in lines if line.startswith("VmRSS:"))
+
+
+def cluster_cpu_s(nodes: Nodes) -> float:
+    return sum(cpu_s(nodes.pid(member.number)) for member in nodes.members)
+
+
+def report(nodes: Nodes, number: int = 1) -> dict[str, Any]:
+    found: dict[str, Any] = nodes.status(number)["members"][number - 1]["report"]
+    return found
+
+
+def collected(nodes: Nodes, number: int = 1) -> int:
+    count: int = report(nodes, number)["counters"].get("records_collected", 0)
+    return count

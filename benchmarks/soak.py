@@ -1,0 +1,156 @@
+"""New keys with short lifetimes, for half an hour: keys on disk, bytes on disk and memory must level off.
+
+    python benchmarks/soak.py [--minutes 30] [--rate N] [--plot soak.svg] [--json soak.json]
+
+Three real nodes (rocksdb) with a short `grace`. Each put writes a new key. Puts are sent on a fixed schedule, by
+default at half of the measured peak, and latency counts from the scheduled time. The other figures are those of node 1.
+No key is removed in the first six minutes, so a run needs about fifteen to show a level. The plot needs matplotlib.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import importlib
+import itertools
+import json
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+import uvloop
+from local_nodes import Nodes, say
+from removal_probe import MIB, cluster_cpu_s, disk_bytes, report, resident_bytes, short_grace_cluster
+
+import quorate.aio
+from quorate.core.errors import QuorateError
+
+PEAK_WORKERS = 64
+TICK_S = 0.001
+IN_FLIGHT_MAX = 20_000
+"""A put that would exceed this counts as failed."""
+CURVES = {"keys": "keys on disk", "disk_mib": "MiB on disk", "memory_mib": "MiB of memory", "p99_ms": "p99, ms"}
+
+Sample = dict[str, float]
+
+
+class Sessions:
+    """Writes keys that were never used before."""
+
+    def __init__(self, bucket: Any, options: argparse.Namespace) -> None:
+        self._bucket = bucket
+        self._options = options
+        self.written = self.failed = 0
+        self.latencies_s: list[float] = []
+
+    async def put(self, scheduled_s: float) -> None:
+        try:
+            await self._bucket.put(os.urandom(12).hex(), os.urandom(self._options.value_bytes), ttl=self._options.ttl)
+        except QuorateError:
+            self.failed += 1
+            return
+        self.written += 1
+        self.latencies_s.append(time.monotonic() - scheduled_s)
+
+    async def peak_per_s(self, seconds: float) -> float:
+        until_s = time.monotonic() + seconds
+
+        async def work() -> None:
+            while (now_s := time.monotonic()) < until_s:
+                await self.put(now_s)
+
+        await asyncio.gather(*(work() for _ in range(PEAK_WORKERS)))
+        self.latencies_s.clear()
+        return self.written / seconds
+
+    async def offer(self, rate_per_s: float, seconds: float) -> None:
+        began_s = time.monotonic()
+        running: set[asyncio.Task[None]] = set()
+        for number in range(int(rate_per_s * seconds)):
+            scheduled_s = began_s + number / rate_per_s
+            if (early_s := scheduled_s - time.monotonic()) > 0:
+                await asyncio.sleep(early_s + TICK_S)  # Timers may fire up to a tick early.
+            if len(running) >= IN_FLIGHT_MAX:
+                self.failed += 1
+                continue
+            task = asyncio.create_task(self.put(scheduled_s))
+            running.add(task)
+            task.add_done_callback(running.discard)
+        await asyncio.gather(*running)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--rate", type=int, default=0, help="new keys a second; default: half of the peak")
+    parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3))
+    parser.add_argument("--ttl", type=int, default=10, help="lifetime of a key in seconds")
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--window", type=float, default=10, help="seconds between samples, and to measure the peak")
+    parser.add_argument("--plot", type=Path, help="an SVG or PNG file")
+    parser.add_argument("--json", type=Path, help="a file for the samples")
+    options = parser.parse_args()
+    figures = importlib.import_module("matplotlib.figure") if options.plot else None
+    with short_grace_cluster(options.nodes) as nodes:
+        samples = uvloop.run(soak(nodes, options))
+    if options.json:
+        options.json.write_text(json.dumps(samples))
+    summarise(samples)
+    if figures is not None:
+        plot(figures.Figure(figsize=(8, 8), layout="constrained"), samples, options.plot)
+
+
+async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
+    async with quorate.aio.connect(nodes.address()) as client:
+        sessions = Sessions(client.bucket("sessions"), options)
+        rate_per_s = options.rate or await sessions.peak_per_s(options.window) / 2
+        say(f"offering {rate_per_s:,.0f} new keys a second for {options.minutes:g} minutes")
+        load = asyncio.create_task(sessions.offer(rate_per_s, 60 * options.minutes))
+        began_s, samples = time.monotonic(), []
+        for window in itertools.count(1):
+            await asyncio.wait([load], timeout=began_s + window * options.window - time.monotonic())
+            if load.done():
+                break
+            latencies_s, sessions.latencies_s = sessions.latencies_s, []
+            samples.append(await asyncio.to_thread(sample, nodes, sessions, latencies_s, time.monotonic() - began_s))
+            say("  ".join(f"{name} {value:.10g}" for name, value in samples[-1].items()))
+        await load
+    return samples
+
+
+def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: float) -> Sample:
+    own = report(nodes)
+    return {
+        "at_s": round(at_s),
+        "keys": sessions.written - own["counters"].get("records_collected", 0),
+        "keys_at_last_sweep": own["sweep"]["records_of_last_pass"],
+        "backlog": own["sweep"]["backlog"],
+        "disk_mib": round(disk_bytes(nodes) / MIB),
+        "memory_mib": round(resident_bytes(nodes) / MIB),
+        "p99_ms": round(1000 * sorted(latencies_s)[int(0.99 * len(latencies_s))], 2) if latencies_s else float("inf"),
+        "failed": sessions.failed,
+        "cpu_s": round(cluster_cpu_s(nodes), 1),
+    }
+
+
+def summarise(samples: list[Sample]) -> None:
+    """Figures that have levelled off are about the same in the last two thirds."""
+    third = len(samples) // 3
+    for name, title in CURVES.items() if third else ():
+        highest = [max(one[name] for one in samples[part * third : (part + 1) * third]) for part in range(3)]
+        say(f"{title}, highest in each third of the run: {', '.join(f'{value:,.10g}' for value in highest)}")
+
+
+def plot(figure: Any, samples: list[Sample], path: Path) -> None:
+    minutes = [one["at_s"] / 60 for one in samples]
+    for axes, (name, title) in zip(figure.subplots(len(CURVES), sharex=True), CURVES.items(), strict=True):
+        axes.plot(minutes, [one[name] for one in samples])
+        axes.set(ylabel=title, ylim=(0, None))
+        axes.grid(color="#d8dee4", linewidth=0.6)
+    figure.supxlabel("minutes")
+    figure.savefig(path, dpi=120)
+
+
+if __name__ == "__main__":
+    main()

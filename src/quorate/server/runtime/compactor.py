@@ -1,0 +1,146 @@
+"""The thread that gives back disk space: automatically (`core.compaction`), and for `quorate compact`.
+
+The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.core.compaction import CompactionPolicy, Usage
+from quorate.core.errors import StorageError
+from quorate.core.limits import (
+    COMPACTION_CHECK_INTERVAL_MS,
+    COMPACTION_REST_FACTOR,
+    LOG_BYTES_BUSY_MAX,
+    LOG_BYTES_IDLE_MAX,
+    MIB,
+)
+
+if TYPE_CHECKING:
+    from quorate.adapters.storage.rocksdb_space import RocksDbSpace
+
+IDLE_WRITES_MAX: Final = 500
+"""Between two checks of a node that counts as idle."""
+STOP_TIMEOUT_S: Final = 60.0
+AFTER_FAILURE_S: Final = 300.0
+
+log = logging.getLogger("quorate.storage")
+
+
+class Compactor:
+    """Implements `core.compaction.Compactions`."""
+
+    def __init__(self, space: RocksDbSpace) -> None:
+        self._space = space
+        self._policy = CompactionPolicy()
+        self._has_failed: Callable[[], object] = lambda: False
+        self._thread = threading.Thread(target=self._run, name="quorate-compactor", daemon=True)
+        self._wake = threading.Event()
+        self._stopping = False
+        self._requested = self._served = 0
+        self._sweep = self._sweep_seen = (0, 0)
+        """(how many sweeps have ended, the size of the records that the last one found)"""
+        self._rest_until_s = 0.0
+        self._figures: dict[str, Any] = {"state": "idle"}
+        self.usage = Usage()
+        """As of the last check."""
+        self.compactions = 0
+
+    def start(self, has_failed: Callable[[], object]) -> None:
+        """`has_failed()` is true if the store must not be written any more."""
+        self._has_failed = has_failed
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Wait for the current slice. Call this before the store is closed."""
+        self._stopping = True
+        self._wake.set()
+        if self._thread.is_alive():
+            self._thread.join(STOP_TIMEOUT_S)
+
+    def on_sweep(self, record_bytes: int) -> None:
+        self._sweep = (self._sweep[0] + 1, record_bytes)
+
+    def request(self) -> None:
+        self._requested += 1
+        self._wake.set()
+
+    def progress(self) -> dict[str, Any]:
+        if self._served == self._requested:
+            return self._figures
+        figures = self._figures
+        return figures if figures["state"] == "compacting" else _begun(self.usage)
+
+    def _run(self) -> None:
+        while not self._stopping:
+            self.check()
+            self._wake.wait(COMPACTION_CHECK_INTERVAL_MS / 1000)
+            self._wake.clear()
+
+    def check(self) -> None:
+        """Do what is requested or due. Blocks."""
+        requested = self._requested
+        try:
+            if requested != self._served:
+                self._compact(self._show)
+            elif not self._has_failed():
+                self._tidy()
+        except StorageError as error:
+            if requested != self._served:
+                self._show({"state": "failed", "reason": str(error)})
+            if time.monotonic() >= self._rest_until_s and not self._stopping:
+                log.warning("cannot give back disk space: %s", error)
+                self._rest_until_s = time.monotonic() + AFTER_FAILURE_S
+        self._served = requested
+
+    def _show(self, figures: dict[str, Any]) -> None:
+        self._figures = figures
+
+    def _tidy(self) -> None:
+        sweep, usage = self._sweep, self._space.usage()
+        is_idle = usage.writes - self.usage.writes <= IDLE_WRITES_MAX
+        if usage.log_bytes > (LOG_BYTES_IDLE_MAX if is_idle else LOG_BYTES_BUSY_MAX):
+            self._space.flush(records_too=is_idle)
+            usage = self._space.usage()
+        self.usage = usage
+        if sweep != self._sweep_seen:
+            self._sweep_seen = sweep
+            self._policy.on_sweep(sweep[1], usage)
+        if self._policy.is_due(usage) and time.monotonic() >= self._rest_until_s:
+            self._compact(lambda _: None)
+
+    def _compact(self, show: Callable[[dict[str, Any]], None]) -> None:
+        began_s, before = time.monotonic(), self._space.usage()
+        figures = _begun(before)
+        show(figures)
+        self._refuse_if_ended()
+        self._space.flush()
+        slices = self._space.slices()
+        for done, part in enumerate(slices, start=1):
+            self._space.compact(part)
+            self._refuse_if_ended()
+            self.usage = self._space.usage()
+            figures = {**figures, "done": done, "total": len(slices), "bytes": self.usage.disk_bytes}
+            show(figures)
+        seconds = time.monotonic() - began_s
+        self._policy.on_compacted(before, self.usage)
+        self._rest_until_s = time.monotonic() + COMPACTION_REST_FACTOR * seconds
+        self.compactions += 1
+        show({**figures, "state": "done", "seconds": round(seconds, 1)})
+        sizes = before.disk_bytes // MIB, self.usage.disk_bytes // MIB
+        log.info("compacted the store from %d MiB to %d MiB in %.1f s", *sizes, seconds)
+
+    def _refuse_if_ended(self) -> None:
+        if self._stopping:
+            raise StorageError("the node is stopping")
+        if self._has_failed():
+            raise StorageError("the node is fenced; `quorate status` shows the reason")
+
+
+def _begun(usage: Usage) -> dict[str, Any]:
+    return {"state": "compacting", "done": 0, "total": 1, "bytes_before": usage.disk_bytes, "bytes": usage.disk_bytes}

@@ -1,0 +1,19 @@
+"""`quorate status` reports keys that are overdue for removal."""
+
+from __future__ import annotations
+
+from quorate.cli.inspection.problems import problems_of
+
+
+def lines(**backlogs: int) -> list[str]:
+    members = [{"name": name, "report": {"sweep": {"backlog": count}}} for name, count in backlogs.items()]
+    return problems_of({"seen_by": "n1", "members": [*members, {"name": "older", "report": {"sweep": {}}}]})
+
+
+def test_a_backlog_is_shown_with_its_size_and_its_nodes() -> None:
+    (line,) = lines(n1=30_000, n2=0, n3=12_000)
+    assert "42,000" in line and "n1, n3" in line
+
+
+def test_a_few_late_keys_are_no_problem() -> None:
+    assert lines(n1=5) == []

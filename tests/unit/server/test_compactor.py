@@ -1,0 +1,109 @@
+"""Disk space follows the live data of a real RocksDB store."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from quorate.adapters.storage import rocksdb_space
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.core.compaction import CompactionPolicy, Usage
+from quorate.core.limits import MIB
+from quorate.core.ports import Space
+from quorate.server.runtime import compactor as compactor_module
+from quorate.server.runtime.compactor import Compactor
+
+KEYS = [b"%03d" % index for index in range(40)]
+VALUE = os.urandom(MIB // 2)
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[RocksDbEngine]:
+    opened = RocksDbEngine(tmp_path, lambda callback: callback())
+    yield opened
+    opened.close()
+
+
+@pytest.fixture
+def compactor(engine: RocksDbEngine, monkeypatch: pytest.MonkeyPatch) -> Compactor:
+    monkeypatch.setattr(compactor_module, "COMPACTION_REST_FACTOR", 0)
+    return Compactor(engine.space())
+
+
+def fill(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA) -> None:
+    engine.write([(space, key, VALUE) for key in KEYS])
+    compactor.check()
+    assert compactor.usage.table_bytes >= 20 * MIB, "an idle node flushes its log"
+    assert compactor.compactions == 0
+
+
+def test_removed_records_give_back_their_space(engine: RocksDbEngine, compactor: Compactor) -> None:
+    fill(engine, compactor)
+    engine.write([(Space.DATA, key, None) for key in KEYS[4:]])
+    compactor.check()
+    assert compactor.usage.disk_bytes < 3 * MIB
+    assert engine.get_many(Space.DATA, KEYS) == [VALUE] * 4 + [None] * 36
+
+
+def test_delivered_hints_give_back_their_space(engine: RocksDbEngine, compactor: Compactor) -> None:
+    fill(engine, compactor, Space.HINTS)
+    engine.write([(Space.HINTS, key, None) for key in KEYS])
+    compactor.check()
+    assert compactor.usage.disk_bytes < MIB
+
+
+def test_values_under_tombstones_give_back_their_space_after_a_sweep(
+    engine: RocksDbEngine, compactor: Compactor
+) -> None:
+    fill(engine, compactor)
+    compactor.on_sweep(len(KEYS) * len(VALUE))
+    compactor.check()
+    assert compactor.compactions == 0
+    engine.write([(Space.DATA, key, b"tombstone") for key in KEYS])
+    compactor.on_sweep(1_000)
+    compactor.check()
+    assert compactor.usage.disk_bytes < MIB
+
+
+def test_a_request_is_served_and_reported(engine: RocksDbEngine, compactor: Compactor) -> None:
+    fill(engine, compactor)
+    engine.write([(Space.DATA, key, b"tombstone") for key in KEYS])
+    assert compactor.progress()["state"] == "idle"
+    for _ in range(2):
+        compactor.request()
+        assert compactor.progress()["state"] == "compacting"
+        compactor.check()
+        done = compactor.progress()
+        assert done["state"] == "done" and done["done"] == done["total"] and done["bytes"] < MIB
+
+
+def test_a_compaction_without_room_is_refused(
+    engine: RocksDbEngine, compactor: Compactor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(engine, compactor)
+    real = rocksdb_space.shutil.disk_usage(".")
+    monkeypatch.setattr(rocksdb_space.shutil, "disk_usage", lambda path: real._replace(free=MIB))
+    compactor.request()
+    compactor.check()
+    assert compactor.progress()["state"] == "failed"
+    engine.write([(Space.DATA, b"still", b"writable")])
+
+
+def test_space_that_a_compaction_did_not_free_starts_no_other() -> None:
+    policy, usage = CompactionPolicy(), Usage(table_bytes=500 * MIB, entries=1_000)
+    policy.on_sweep(MIB, usage)
+    assert policy.is_due(usage)
+    policy.on_compacted(usage, usage)
+    policy.on_sweep(MIB, usage)
+    assert not policy.is_due(usage)
+
+
+def test_small_keys_that_come_and_go_do_not_keep_rewriting_large_ones() -> None:
+    policy, usage = CompactionPolicy(), Usage(table_bytes=500 * MIB, entries=1_000, removals=300)
+    assert policy.is_due(usage)
+    policy.on_compacted(usage, Usage(table_bytes=499 * MIB, entries=400))
+    assert not policy.is_due(usage)
+    assert policy.is_due(Usage(table_bytes=600 * MIB, entries=2_000_000, removals=1_000_000))
