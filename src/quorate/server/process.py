@@ -225,7 +225,6 @@ class NodeProcess:
         backups = self._make_backups(node, scheduler)
         resp, http = self._make_interfaces(node, clock, scheduler, backups)
         self._make_changeable(node, resp, http)
-        self._start_compactor(node)
         lag = LoopLag(loop)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         transport.set_members(node.ring().members, node.ring().departed)
@@ -323,8 +322,9 @@ class NodeProcess:
         transport.attach(node)
         return node
 
-    def _start_compactor(self, node: Node) -> None:
+    def _start_compactor(self, node: Node, resp: RespServer) -> None:
         if self._compactor is not None:
+            resp.compactions = self._compactor
             node.sweep.on_pass = self._compactor.on_sweep
             self._compactor.start(lambda: node.fence.broken)
 
@@ -366,6 +366,7 @@ class NodeProcess:
             connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
             memory=node.load.memory,
         )
+        self._start_compactor(node, resp)
         return resp, http
 
     def _facts(self, node: Node, lag: LoopLag, resp: RespServer, http: HttpServer) -> Facts:

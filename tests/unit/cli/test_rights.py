@@ -20,6 +20,7 @@ from tests.unit.cli.test_commands import ScriptedNode
         ("staleness", []),
         ("transfers", []),
         ("repair", []),
+        ("compact", []),
         ("backup", ["/backups"]),
         ("abort", []),
         ("secret rotate", []),

@@ -290,7 +290,7 @@ SERIES: tuple[Series, ...] = (
            _one(lambda facts: facts.report["data_bytes"])),
     Series("quorate_disk_used_bytes", "gauge", "Size of the store's tables and logs, including garbage.",
            _one(lambda facts: facts.disk_bytes), (),
-           "Far above `quorate_storage_bytes` for hours: look for failed compactions in the log."),
+           "Far above `quorate_storage_bytes` for hours: run `quorate compact`."),
     Series("quorate_compactions_total", "counter", "Compactions of the whole store, automatic or requested.",
            _one(lambda facts: facts.compactions)),
     Series("quorate_disk_free_fraction", "gauge", "Free share of the file system.",

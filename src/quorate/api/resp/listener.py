@@ -28,6 +28,7 @@ from quorate.api.timeouts import Timeouts
 from quorate.core import limits
 from quorate.core.admission.client_memory import ClientMemory
 from quorate.core.backups import Backups
+from quorate.core.compaction import Compactions
 from quorate.core.errors import CallerError
 from quorate.core.ports import Cancellable, Clock, Scheduler
 from quorate.core.store import Store
@@ -82,6 +83,7 @@ class RespListener:
         self._strangers: dict[int, RespConnection] = {}
         """Those that have not authenticated, or have run no command where there is no password."""
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has gone.
+        self.compactions: Compactions | None = None  # None: the store is in memory, or this is a test.
         self.settings: Callable[[], Mapping[str, str]] = dict  # What CONFIG SET can change, as it is now.
         self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
         self.scheduler = scheduler

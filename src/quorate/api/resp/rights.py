@@ -102,6 +102,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.secret": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.level": _second({b"SHOW": Need.ADMIN}, Need.ACTION),
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.compact": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.restore": _second({b"RECORDS": Need.ADMIN}, Need.ACTION),
 }

@@ -1,0 +1,37 @@
+"""KV.COMPACT: what `quorate compact` asks of each node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.api.resp.command import ADMIN, Command
+from quorate.core.errors import CallerError
+from quorate.core.store import Admin
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+PROGRESS_MS: Final = 200.0
+"""While a compaction runs, STATUS replies after this time, so that clients can ask in a loop."""
+
+
+def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.COMPACT START` begins a compaction of this node's store. It and `KV.COMPACT STATUS` return the progress."""
+    action, compactions = arguments[1].upper(), connection.server.compactions
+    if action not in (b"START", b"STATUS"):
+        raise CallerError("KV.COMPACT takes START or STATUS")
+    if compactions is None:  # The store is in memory.
+        connection.pending_reply().tell(Admin({"state": "done", "bytes_before": 0, "bytes": 0}))
+        return
+    if action == b"START":
+        compactions.request()
+    tell, progress = connection.pending_reply().tell, compactions.progress
+    if action == b"STATUS" and progress()["state"] == "compacting":
+        connection.server.scheduler.call_later(PROGRESS_MS, lambda: tell(Admin(progress())))
+    else:
+        tell(Admin(progress()))
+
+
+COMMANDS = [
+    Command("kv.compact", kv_compact, 2, 2, "Give back this node's disk space, and show progress", ADMIN, group="kv")
+]
