@@ -209,7 +209,7 @@ class Client:
 
     def _on_acknowledged(self, attempt: Attempt | None, entry: WriteEntry, result: PutResult) -> None:
         assert attempt is not None, "only a node acknowledges"
-        entry.region = self._workload.written_in(attempt.node, entry, result.context.clock)
+        entry.region = self._workload.written_in(attempt.node, entry, result.context.clock, self._attempts > 1)
         self._workload.acknowledged(entry, result.context.clock, attempt.invoked_us)
 
     def _on_listed(self, request: KeysRequest, result: KeysPage, attempt: Attempt, now_us: int) -> None:

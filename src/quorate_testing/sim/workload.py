@@ -10,6 +10,7 @@ durably as the bucket says (check "W").
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -226,11 +227,14 @@ class Workload:
         replicas = asked.view.bucket(bucket).placements[partition].replicas
         return self.cluster.machines[replicas[0]].own.region
 
-    def written_in(self, node: int, entry: WriteEntry, clock: VersionVector) -> str:
+    def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:
         """The region whose replicas have an acknowledged write: `node` may go by a newer ring than it was forwarded
-        by."""
+        by. A retry in another region stores the first attempt's event there, and adds none of its own."""
         served = self.served_by(node, entry.storage_key)
         dots = self.cluster.observer.acked_dots(entry, clock)
+        count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)
+        if repeated and any(count(dot) >= max(1, entry.w) for dot in dots):
+            return served
         regions = [self.cluster.machines[member_of(actor)].own.region for actor, _ in dots]
         return served if served in regions or not regions else regions[-1]
 
