@@ -25,6 +25,7 @@ CAUGHT_BY = {
     "the-buckets-ttl-does-not-restart": 1,
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
+    "a-conversion-has-no-plan": 7,
     "a-register-has-two-quorums": 6,
     "registers-have-no-copies": 1,
     "a-range-shows-undecided-values": 1,

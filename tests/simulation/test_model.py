@@ -73,6 +73,30 @@ STORIES = {
         ["2", "1"],
         ["0"],
     ),
+    "a sketch survives a concurrent delete": (
+        "siblings",
+        ["1 1-2: PFADD a → 1", "2 3-4 eu: PFADD b → 1", "2 3-4 us: DEL → 1", "3 7-8: PFCOUNT"],
+        ["2", "1"],
+        ["3"],
+    ),
+    "a sketch does not survive an earlier delete": (
+        "siblings",
+        ["1 1-2: PFADD a → 1", "2 3-4: DEL → 1", "2 5-9: PFADD b → 1", "2 5-9: PFADD c → 1", "3 10-11: PFCOUNT"],
+        ["2"],
+        ["3"],
+    ),
+    "a lifetime can end between two writes with the same bounds": (
+        "siblings",
+        ["1 1-2: SADD a → 1", "1 3-3: PEXPIRE 20 → 1", "2 10-30: SADD b → 1", "2 10-30: SADD c → 1", "3 40-41: KV.GET"],
+        ["[(['c'], 'set', 0)]", "[(['b', 'c'], 'set', 0)]"],
+        ["[(['a', 'c'], 'set', 0)]"],
+    ),
+    "a read does not see a write that begins as it ends": (
+        "siblings",
+        ["1 3-4: SET a → 'OK'", "1 2-3: GET"],
+        ["None"],
+        ["'a'"],
+    ),
     "an unknown outcome is all or nothing": (
         "none",
         ["1 1-2: INCRBY 1; INCRBY 10 → ?", "1 3-4: GET"],

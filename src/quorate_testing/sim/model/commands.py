@@ -138,6 +138,15 @@ def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
     return int(old is None)
 
 
+def _rewrite_sketch(key: Key, new: str) -> None:
+    """A node keeps its elements in one sketch. If it adds another, they all survive a concurrent delete."""
+    key.expect(HYPERLOGLOG)
+    names = {fact.name for fact in key.facts()}
+    for name in sorted(names) if new not in names else ():
+        if key.choose.maybe():
+            key.add(HYPERLOGLOG, name, "")
+
+
 def _collections(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["HSET", name, value]:
@@ -147,6 +156,8 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
         case ["ZADD", score, name]:
             return _assign(step, key, SORTED_SET, name, score)
         case ["PFADD", name]:
+            if not step.alone:
+                _rewrite_sketch(key, name)
             return _assign(step, key, HYPERLOGLOG, name, "")
         case ["HINCRBY", name, amount]:
             return _increment(key, HASH, name, int(amount))

@@ -100,14 +100,16 @@ def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
 
 
 def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> list[Fact]:
-    late = {at: lifetime.end.is_before(at, choose) for at in dict.fromkeys(fact.at for fact in facts)}
-    left = [fact for fact in facts if late[fact.at] and fact.value is not lifetime]
+    # By write, not by time: the commands of one MULTI share their bounds, and the end can fall between them.
+    times = {fact.write: fact.at for fact in facts}
+    late = {write: lifetime.end.is_before(at, choose) for write, at in times.items()}
+    left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
     # As with a delete, an increment that the command had not seen may count, if its counter is used again.
     counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int) and lifetime.own}
     unseen = [
         fact
         for fact in facts
-        if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.at]
+        if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.write]
         if fact.at != LONG_AGO and fact.write not in lifetime.saw and not fact.at.surely_before(lifetime.since)
     ]
     return left + [fact for fact in unseen if choose.maybe()]

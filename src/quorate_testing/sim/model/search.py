@@ -101,6 +101,11 @@ def must_see(first: Operation, second: Operation) -> bool:
     return acknowledged and first.overlaps and second.overlaps and first.region == second.region
 
 
+def _may_see(first: Operation, second: Operation) -> bool:
+    """Did `first` begin in time for `second` to see it? A client's next request begins as its last one ends."""
+    return not second.known or first.began_us < second.ended_us or first.began_us == second.began_us
+
+
 def _replaces_all(operation: Operation) -> bool:
     return operation.known and any(
         (words[0], reply) in (("SET", "OK"), ("DEL", 1))
@@ -155,9 +160,7 @@ class _Search:
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
         self._see_all = _mask(i for i in numbers if history[i].decided)
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
-        self._began_before = [
-            _mask(i for i in numbers if history[i].began_us <= one.ended_us or not one.known) for one in history
-        ]
+        self._began_before = [_mask(i for i in numbers if _may_see(history[i], one)) for one in history]
         self._with_fallbacks = {
             round: _mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
             for round in {one.round for one in history}

@@ -9,9 +9,10 @@ from quorate.core import register_values, store
 from quorate.core.causality import cell_events
 from quorate.core.keyspace import storage_key
 from quorate.core.ring import metadata, regions
+from quorate.core.ring.succession import with_buckets
 from quorate.core.store import Failure
 from quorate.data.session import Session
-from quorate.node.ring import conversion
+from quorate.node.ring import bucket_changes, conversion
 from quorate.node.serving import coordinator
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
@@ -62,6 +63,14 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
 @_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
 def a_conversion_drops_a_live_value(patches: Patches) -> None:
     patches.replace(conversion, "settled", lambda record, *rest: record)
+
+
+@_of_model(
+    "A bucket with data changes its conflicts without a plan.",
+    *("siblings", "context", "conversion"),
+)
+def a_conversion_has_no_plan(patches: Patches) -> None:
+    patches.replace(bucket_changes, "converting", lambda present, table, bucket: with_buckets(present, table))
 
 
 @_of_model("A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region")
