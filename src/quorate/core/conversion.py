@@ -15,6 +15,10 @@ replicas end up with their merge. For registers that is the highest ballot, whic
 that is acknowledged during the plan is on a majority, where the first proposer finds it. If it is a register's, it has
 replaced every lost proposal on every replica. Records lose their ballots before a bucket returns to `conflicts=none`.
 
+A delete with a context that runs during the plan can miss a value that the walk has passed. A later tombstone
+would win over that value in the new mode. So the tombstone is backdated to just after what its context covers, and
+its `expiry_ms` holds the time of the delete, from which `grace` counts.
+
 Rejected: an epoch in each record, so that no member is needed (a replica that returns would still build on a lost
 proposal, and a hint cannot be merged into a decided value); stopping writes during the walk (minutes for a large
 bucket); writing the surviving value again (that event could outlive a concurrent delete).
@@ -42,11 +46,13 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
         return resolve_last_write_wins(record)
     found = generation_of(record, now_ms)
     live = found.siblings
-    if not live or winner(record.siblings) in live:
+    dots = [sibling.dot for sibling in live]
+    if not live or winner(record.siblings).dot in dots:
         return record
     # An expired string may be what ends an earlier generation of the cells.
-    kept = [sibling for sibling in record.siblings if sibling in live or sibling.time < found.since]
-    heir = _inheriting(live, [sibling for sibling in record.siblings if sibling not in kept])
+    kept = [sibling for sibling in record.siblings if sibling.dot in dots or sibling.time < found.since]
+    stored = sorted([sibling for sibling in kept if sibling.dot in dots], key=lambda one: dots.index(one.dot))
+    heir = _inheriting(stored, [sibling for sibling in record.siblings if sibling not in kept])
     return Record(record.clock, [heir if sibling.dot == heir.dot else sibling for sibling in kept], record.cells)
 
 

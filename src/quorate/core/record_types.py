@@ -38,6 +38,8 @@ Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX)]
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
+BLIND: Final = 1
+"""Added to the `kind` of a value that was written without a context, from feature level 2. Never to `VALUE` itself."""
 BY_BUCKET: Final = 2
 """In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it."""
 LIFETIME_CHANGED: Final = 1 << 8
@@ -57,9 +59,10 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, and `LIFETIME_CHANGED` for each change by a command."""
+    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, `LIFETIME_CHANGED` for each change by a command, and `BLIND`."""
     expiry_ms: Count = 0
-    """Unix milliseconds after which the value counts as deleted; 0: never."""
+    """Unix milliseconds after which the value counts as deleted; 0: never. Of a tombstone: when it was written, if its
+    `time` is backdated (`core.conversion`)."""
     operation: Hash = 0
     """The client's operation id (0: none): siblings of one operation are one write that was retried."""
     ended: Operations = ()

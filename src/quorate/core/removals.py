@@ -6,9 +6,10 @@ expires. Both are therefore refused without replicas, unless their context names
 
 One replica that holds the key is enough, so both sides of a partition stay writable: it removes what it has, and a
 write that it has not received counts as concurrent. A replica that holds nothing may have missed the value, and needs
-others (`overlap`).
+others (`overlap`). If a put has missed a value that was also put without a context, that value expires with it
+(`causality.dotted_version_vectors.live_siblings`).
 
-Rejected: removing by time when the replicas return. A fast clock would then remove writes that came later.
+Rejected: deleting by time when the replicas return. A fast clock would then remove writes that came later.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.causality.dotted_version_vectors import context_of, representatives
+from quorate.core.causality.dotted_version_vectors import context_of, live_siblings, representatives
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import has_names, latest_time
 from quorate.core.generations import lives
@@ -89,9 +89,7 @@ def dead_since_ms(sibling: Sibling) -> int:
     overwrote, and its HLC time is not.
     """
     written_ms = sibling.time >> LOGICAL_BITS
-    if sibling.kind == TOMBSTONE:
-        return written_ms
-    if not sibling.expiry_ms:
+    if sibling.kind != TOMBSTONE and not sibling.expiry_ms:
         return NEVER
     return max(written_ms, sibling.expiry_ms)
 
@@ -117,7 +115,8 @@ def _dead_since_each(siblings: list[Sibling]) -> list[int]:
     not be left to come to light."""
     if len(siblings) == 1:
         return [dead_since_ms(siblings[0])]
-    shown = representatives(siblings)
+    as_read = {one.dot: one for one in live_siblings(Record({}, siblings), 0)}  # A later value may shorten a lifetime.
+    shown = [as_read.get(one.dot, one) for one in representatives(siblings)]
     return [min(dead_since_ms(sibling), dead_since_ms(shown[place])) for place, sibling in enumerate(siblings)]
 
 

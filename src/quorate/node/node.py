@@ -381,7 +381,7 @@ class Node:
         self.register_votes = RegisterVotes(ports, view, peers, rings, storage, filling, ring_service.decisions)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
-        ring_service.on_ring = [self.anti_entropy.on_ring, self.sweep.on_ring]
+        ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
         self.held_keys = HeldKeys(ports, fence, view, rings, storage, filling, self.missed.meet)
         self._staleness = Staleness(ports, fence, view, peers, storage, self.coordinator.far_copies)
         self.readiness = Readiness(ports, fence, view, peers, rings, filling, ring_service.gossip.facts_of)

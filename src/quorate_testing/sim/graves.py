@@ -27,8 +27,14 @@ def dead_since_ms(sibling: Sibling) -> int:
     ahead makes later than the expiry; 0: it lives."""
     written_ms = sibling.time >> 16
     if sibling.kind == TOMBSTONE:
-        return written_ms
+        return max(written_ms, sibling.expiry_ms)
     return max(written_ms, sibling.expiry_ms) if sibling.expiry_ms else 0
+
+
+def _as_read(record: Record) -> list[Sibling]:
+    """Its siblings, with the lifetimes that readers see: a later value without a context shortens an earlier one's."""
+    shown = {sibling.dot: sibling for sibling in live_siblings(record, 0)}
+    return [shown.get(sibling.dot, sibling) for sibling in record.siblings]
 
 
 class Graves:
@@ -93,7 +99,7 @@ class Graves:
             self._handed_over(member, key, old)
             return
         kept = {sibling.dot for sibling in new.siblings} if new is not None else set()
-        gone = [sibling for sibling in old.siblings if sibling.dot not in kept]
+        gone = [sibling for sibling in _as_read(old) if sibling.dot not in kept]
         horizon_ms = self._horizon_ms()
         alive = any(not 0 < dead_since_ms(sibling) <= horizon_ms for sibling in gone)
         if alive and winner(old.siblings).dot in kept and self.last_write_wins(key):
@@ -122,9 +128,10 @@ class Graves:
     def _is_dead(self, record: Record) -> bool:
         """Has all of it been dead for long enough to be collected, each write by one of its attempts?"""
         horizon_ms = self._horizon_ms()
-        dead = [sibling for sibling in record.siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
+        siblings = _as_read(record)
+        dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
         ended = {operation for sibling in dead for operation in (sibling.operation, *sibling.ends) if operation}
-        return all(sibling in dead or sibling.operation in ended for sibling in record.siblings)
+        return all(sibling in dead or sibling.operation in ended for sibling in siblings)
 
     def _given_up(self, member: int, key: bytes, old: Record) -> None:
         """`member` held old copies and has removed one: what that knew was collected, or is elsewhere."""

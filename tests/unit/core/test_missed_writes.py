@@ -14,18 +14,35 @@ from quorate.core.changes import ASSIGN, RAISE, Change
 from quorate.core.hyperloglog import registers_of
 from quorate.core.record import Record
 
+RULES = Rules()
+CHANGES = [Change(ASSIGN, SET + b"a"), Change(RAISE, HYPERLOGLOG, registers_of([b"a"]))]
 
-@pytest.mark.parametrize("change", [Change(ASSIGN, SET + b"a"), Change(RAISE, HYPERLOGLOG, registers_of([b"a"]))])
-def test_only_the_earlier_one_reports_the_element_as_new(change: Change) -> None:
-    requests, rules, events = [(change,)], Rules(), []
-    for member, now_ms in ((1, 1_000), (2, 1_001)):
-        write = CellWrite(None, member << 48, now_ms << LOGICAL_BITS, now_ms, rules)
-        replies = replies_of(write, requests)
-        events.append(FirstEvent(write, Record({}, []), write.result(), replies))
-    both = sync(events[0].sent, events[1].sent)
-    replies = [
-        own.complete(CellWrite(both, own.dot[0], 1_005 << LOGICAL_BITS, 1_005, rules), requests, [other.sent], rules)
-        for own, other in (events, events[::-1])
-    ]
-    assert replies[0] == events[0].replies
-    assert replies[1] != events[1].replies
+
+def event(member: int, now_ms: int, change: Change, known: Record | None = None) -> FirstEvent:
+    write = CellWrite(known, member << 48, now_ms << LOGICAL_BITS, now_ms, RULES)
+    replies = replies_of(write, [(change,)])
+    return FirstEvent(write, known or Record({}, []), write.result(), replies)
+
+
+def keeps_its_reply(own: FirstEvent, other: FirstEvent, change: Change) -> bool:
+    second = CellWrite(sync(own.sent, other.sent), own.dot[0], 9_005 << LOGICAL_BITS, 1_005, RULES)
+    return own.complete(second, [(change,)], [other.sent], RULES) == own.replies
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_of_two_regions_only_the_earlier_reports_the_element_as_new(change: Change) -> None:
+    early, late = event(1, 1_000, change), event(2, 1_001, change)
+    early.rivals, late.rivals = [2], [1]
+    assert keeps_its_reply(early, late, change)
+    assert not keeps_its_reply(late, early, change)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_write_of_the_same_region_counts_as_earlier(change: Change) -> None:
+    assert not keeps_its_reply(event(1, 1_000, change), event(2, 1_001, change), change)
+
+
+@pytest.mark.parametrize("later_ms", [1_001, 9_000])
+def test_a_write_that_has_seen_this_one_counts_as_later(later_ms: int) -> None:
+    own = event(1, 1_000, CHANGES[0])
+    assert keeps_its_reply(own, event(2, later_ms, CHANGES[0], own.sent), CHANGES[0])

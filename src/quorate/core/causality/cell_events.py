@@ -10,6 +10,7 @@ from typing import Final
 
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
+    as_blind,
     context_of,
     kind_of,
     own_expiry_ms,
@@ -130,7 +131,7 @@ class CellEvent:
         expired = self._expired(keeps_from)
         if string is not None:
             kind = kind_of(self.expiry_ms, self.own) if self._level_2 else VALUE
-            siblings = self._only_sibling(string, kind, self.expiry_ms)
+            siblings = self._only_sibling(string, as_blind(kind) if self.merges else kind, self.expiry_ms)
         elif not lives and not expired:
             siblings = self._only_sibling(b"", TOMBSTONE, 0)
         else:

@@ -22,6 +22,8 @@ without an entry for each client; a causal graph, which is exact and unbounded (
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
@@ -42,6 +44,7 @@ from quorate.core.record import (
     Sibling,
     VersionVector,
 )
+from quorate.core.record_types import BLIND
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -223,12 +226,18 @@ def kind_of(expiry_ms: int, own: bool) -> int:
     return BY_BUCKET
 
 
+def as_blind(kind: int) -> int:
+    """The `kind` of a new value, marked as written without a context."""
+    return (kind or LIFETIME_CHANGED) + BLIND
+
+
 def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True) -> Sibling:
     """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
+    blind = sibling.kind & BLIND
     if own:
-        kind = min(sibling.kind - sibling.kind % LIFETIME_CHANGED + LIFETIME_CHANGED, KIND_MAX)
+        kind = min(sibling.kind - sibling.kind % LIFETIME_CHANGED + LIFETIME_CHANGED + blind, KIND_MAX)
     else:
-        kind = min(sibling.kind + BY_BUCKET, LIFETIME_CHANGED - BY_BUCKET)
+        kind = min(sibling.kind + BY_BUCKET, LIFETIME_CHANGED - BY_BUCKET + blind)
     return Sibling(
         sibling.actor,
         sibling.counter,
@@ -333,7 +342,25 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
             sibling for sibling, representative in zip(siblings, chosen, strict=True) if representative is sibling
         ]
         siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
+        _end_together(siblings)
     return [sibling for sibling in siblings if _lives(sibling, now_ms)]
+
+
+def _end_together(siblings: list[Sibling]) -> None:
+    """Give each blind value the lifetime of a later blind one that ends sooner. `siblings`: the oldest first.
+
+    The later write was meant to replace the other, and GET has shown it in its place. Its expiry must not uncover that.
+    Writers with a context expect siblings, so their values keep their own lifetimes and shorten no others.
+    """
+    first_to_end: Sibling | None = None
+    for place in range(len(siblings) - 1, -1, -1):
+        sibling = siblings[place]
+        if sibling.kind == TOMBSTONE or not sibling.kind & BLIND:
+            continue
+        if first_to_end is not None and not 0 < sibling.expiry_ms <= first_to_end.expiry_ms:
+            siblings[place] = replace(sibling, kind=first_to_end.kind, expiry_ms=first_to_end.expiry_ms)
+        elif sibling.expiry_ms:
+            first_to_end = sibling
 
 
 def _lives(sibling: Sibling, now_ms: int) -> bool:

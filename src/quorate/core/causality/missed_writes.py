@@ -4,33 +4,39 @@ Increments, assignments and DEL do the same whatever the key holds, so they are 
 returns the record that it held. The first event then stays as it is. The replies are computed again, and a second event
 completes the first: it replaces the values that were missed, and corrects the lifetime.
 
+The reply to an assignment or DEL says whether it was the first. Clocks cannot tell a write that was missed from a
+concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
+coordinators read first, and keep their replies.
+
 Only a request that should have been refused, such as an increment of text, has its own cells removed again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
+from quorate.core.causality.actor import member_of
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins, sync
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome
 from quorate.core.errors import CallerError, WrongType
-from quorate.core.record_types import Record
+from quorate.core.record_types import Actor, Dot, Record
 
 Reply = tuple[Outcome, ...] | CallerError
 """Of one request."""
 _NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
 
 
-def need_no_read(requests: Sequence[tuple[Change, ...]]) -> bool:
+def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
     """Can `complete` make these right afterwards? They must all do the same, so that their order does not matter."""
     action = requests[0][0].action
+    if action != ADD and not at_first_replica:
+        return False
     if action not in _NEED_NO_READ:
         return all(changes == DELETE for changes in requests)
     for changes in requests:
@@ -61,6 +67,8 @@ class FirstEvent:
         self.built_on = built_on
         self.sent = sent
         self.replies = replies
+        self.rivals: Collection[int] = ()
+        """Members whose writes may also skip the read, and need not be seen here: those of other regions."""
 
     def complete(
         self, second: CellWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
@@ -81,7 +89,7 @@ class FirstEvent:
             reply, first = replies[place], self.replies[place]
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if isinstance(reply, tuple):
-                replies[place] = self._in_order_of_time(changes, first, reply, before, second.event.now_ms)
+                replies[place] = self._in_order(changes, first, reply, held, before)
                 if replaces:
                     replies_of(second, [changes])
             elif not self._was_wrong(changes[0], reply, informed):
@@ -121,27 +129,47 @@ class FirstEvent:
             return not cells_of_type(informed.event.found.cells, change.name[:1])
         return change.action == ADD
 
-    def _in_order_of_time(
+    def _followers(self, change: Change, held: Sequence[Record]) -> list[Dot]:
+        """The events in `held` whose coordinators had already received the first event."""
+        dots: list[Dot] = []
+        for record in held:
+            if not covers(record.clock, *self.dot):
+                continue
+            if change.action == ASSIGN and any(cell.dot == self.dot for cell in cells_of(record.cells, change.name)):
+                continue  # A later assignment would have replaced this cell.
+            dots += [dot for dot, time in self._events(change, record) if time > self.time]
+        return dots
+
+    def _events(self, change: Change, record: Record) -> list[tuple[Dot, int]]:
+        """The dots and times of the missed events in `record` that affect the reply to `change`."""
+        cells = record.cells if change.action == CLEAR else cells_of(record.cells, change.name)
+        events = [(cell.dot, cell.time) for cell in cells]
+        if change.action == CLEAR:
+            events += [(one.dot, one.time) for one in record.siblings]
+        return [(dot, time) for dot, time in events if dot != self.dot and not covers(self.built_on.clock, *dot)]
+
+    def _in_order(
         self,
         changes: tuple[Change, ...],
         first: tuple[Outcome, ...],
         informed: tuple[Outcome, ...],
+        held: Sequence[Record],
         before: Record,
-        now_ms: int,
     ) -> tuple[Outcome, ...]:
-        """Two coordinators may add the same member, or delete the same key, and each hear of the other. The earlier one
-        keeps its reply, so that one client is told that it was the one. A time in the future proves no such order."""
-        begin, end = (self.time, self.dot[0]), (now_ms + 1 << LOGICAL_BITS, 0)
-        if changes[0].action == CLEAR:
-            latest = context_of(before).time
-            return first if first[0] and self.time <= latest < end[0] else informed
+        """Two coordinators may add the same member, or delete the same key, and each hear of the other. One of them
+        must keep its first reply, or no client is told that it made the change.
+
+        This one keeps it if the others followed it. Times decide only against `rivals`: any other event may have been
+        acknowledged before this one began, whatever its time.
+        """
         outcomes = list(informed)
         for place, change in enumerate(changes):
-            cells = cells_of(before.cells, change.name)
-            is_new = change.action == ASSIGN and first[place] == ADDED
-            if change.action == RAISE:
-                is_new, known = bool(first[place]), self.built_on.clock
-                cells = tuple([cell for cell in cells if not covers(known, *cell.dot)])
-            if is_new and all(begin < (cell.time, cell.actor) < end for cell in cells):
+            if change.action == ADD or not (first[place] == ADDED if change.action == ASSIGN else first[place]):
+                continue
+            followers, events = self._followers(change, held), self._events(change, before)
+            if events and all(dot in followers or self._precedes_rival(dot[0], time) for dot, time in events):
                 outcomes[place] = first[place]
         return tuple(outcomes)
+
+    def _precedes_rival(self, actor: Actor, time: int) -> bool:
+        return member_of(actor) in self.rivals and (self.time, self.dot[0]) < (time, actor)

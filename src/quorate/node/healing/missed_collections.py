@@ -16,6 +16,10 @@ have. It finds out when it introduces itself (`core.tombstone_collection_stamps`
 If all replicas of a key were set back, nobody can tell what was deleted since. Then the one that took part in the
 latest collections keeps what it has, and the others go by it: a cluster restored from its backups empties nothing.
 
+A store that was set back may also have missed a bucket's change from `conflicts=none`. Its registers can hold proposals
+that were never decided, which would now merge like writes. It treats them as old copies, in all partitions: the change
+has put every decided value on all replicas (`core.conversion`).
+
 Invariants: partitions in which nothing was collected without this store are not touched; a node that crashes half-way
 begins anew, since its stamps say that it missed something until it is done.
 Rejected: emptying the partition and filling it anew (a moment with one copy less of everything); holding back the whole
@@ -31,6 +35,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
@@ -52,8 +57,10 @@ from quorate.core.messages import (
 )
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
+from quorate.core.record_types import NO_BALLOT
+from quorate.core.registers import decode_register
 from quorate.core.tombstone_collection import may_be_collected
-from quorate.core.tombstone_collection_stamps import FOUNDER, Stamps
+from quorate.core.tombstone_collection_stamps import FOUNDER, NONE, Stamps
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -68,6 +75,7 @@ from quorate.node.view import ClusterView
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
+CONVERSION_KEY: Final = b"missed conversion"
 
 Entry = tuple[bytes, int]
 """(storage key, digest of the record there)"""
@@ -107,12 +115,30 @@ class MissedCollections:
         self._eldest: dict[int, bool] = {}
         """Partitions in which this node keeps what it has because all other replicas missed more."""
         self._stopped = False
+        self._properties = view.metadata.read_table().all_properties()
+        """By the previous ring."""
+        self._missed_conversion = False
 
     def start(self) -> None:
         """Go on where a former incarnation was interrupted, when peers have had the time to connect. Raises
         `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
-        self._hold_back(list(self._storage.stamps.missed))
+        self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
+        missed = range(self._view.ring.partitions) if self._missed_conversion else self._storage.stamps.missed
+        self._hold_back(list(missed))
+
+    def on_ring(self) -> None:
+        """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy."""
+        before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
+        may_be_older = len(self._filling.partitions) == self._view.ring.partitions and not self._storage.trees.empty()
+        if not may_be_older or self._view.metadata.level == 1 or not _leaves_none(before, self._properties):
+            return
+        self._missed_conversion = True
+        try:
+            self._hold_back(list(range(self._view.ring.partitions)))
+            self._ports.engine.write([(Space.META, CONVERSION_KEY, b"1")])
+        except StorageError as error:
+            log.error("could not record that this store has missed a change of conflicts: %s", error)
 
     def stop(self) -> None:
         self._stopped = True
@@ -148,14 +174,15 @@ class MissedCollections:
             return
         if not self._storage.trees.empty():
             log.warning(
-                "this store is an older copy of itself: deleted data was forgotten without it in %d of %d partitions, "
+                "this store is an older copy of itself: %s without it in %d of %d partitions, "
                 "which are compared with the other replicas before they are used",
+                "a bucket changed its conflicts" if self._missed_conversion else "deleted data was forgotten",
                 len(partitions),
                 self._view.ring.partitions,
             )
         self._filling.held_back.update(dict.fromkeys(partitions, True))
-        self._filling.begin(partitions)
         self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuses)
+        self._filling.begin(partitions)
         if not self._running:
             self._running = True
             run(self._until_caught_up(), lambda _: None)
@@ -169,7 +196,7 @@ class MissedCollections:
         return True
 
     async def _until_caught_up(self) -> None:
-        while self._storage.stamps.missed and not self._stopped:
+        while (self._storage.stamps.missed or self._missed_conversion) and not self._stopped:
             is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
             if is_due and not self._fence.broken:
                 await survive(self._ports, self._look())
@@ -183,6 +210,10 @@ class MissedCollections:
                 if await self._without_old_copies(partition):
                     self._release(partition)
             self._catch_up()
+            if self._missed_conversion and not self._filling.held_back:
+                self._missed_conversion = False
+                self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
+                self._storage.commits.wait(False, _ignore, None)
         except StorageError as error:
             log.error("old copies could not be looked for: %s", error)
 
@@ -215,7 +246,7 @@ class MissedCollections:
         """Remove every record and hint that may have been collected. False: nobody can tell which, for now."""
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
-        stamp = stamps.missed[partition]
+        stamp = stamps.missed.get(partition, 0)
         for home in (0, *self._storage.hints.by_home):  # 0: this node's own records.
             after = b""
             while True:
@@ -225,7 +256,7 @@ class MissedCollections:
                 if not after:
                     break
                 await pause(self._ports, 0)
-        return stamps.missed.get(partition) == stamp and view.version == version >= self._newest_ring
+        return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
 
     def _old_records(self, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
         """(old records of a partition from above the storage key `after`, where to go on; empty: it was the last)."""
@@ -262,6 +293,9 @@ class MissedCollections:
 
     def _is_old(self, key: bytes, body: bytes) -> bool:
         try:
+            is_converted = self._missed_conversion and not self._view.bucket_of(key).serialised
+            if is_converted and decode_register(body).ballot != NO_BALLOT:
+                return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
             return False  # The sweep reports it.
@@ -298,13 +332,20 @@ class MissedCollections:
         whole = [reply for reply in found.values() if reply.status == Status.OK]
         if whole:
             return frozenset(place for reply in whole for place in reply.places)
-        mine = self._storage.stamps.stamps[partition][0]
+        mine = self._storage.stamps.stamps.get(partition, NONE)[0]
         missed_more = [r for r in found.values() if r.status == Status.NOT_READY and r.confirmed <= mine]
         if len(others) == len(homes) or len(missed_more) < len(others):
             return None
         if others:
             self._eldest[partition] = True
         return frozenset(range(len(entries)))
+
+
+def _leaves_none(before: Mapping[bytes, BucketProperties], after: Mapping[bytes, BucketProperties]) -> bool:
+    return any(
+        before.get(name, before[DEFAULTS]).conflicts == "none" != after.get(name, after[DEFAULTS]).conflicts
+        for name in {*before, *after}
+    )
 
 
 def _ignore(argument: object, durable: bool) -> None:

@@ -4,8 +4,9 @@ At most one write of a key is under way here. Requests that arrive meanwhile wai
 counter costs one record for many commands.
 
 A reply depends on the old value, and the coordinator may have missed an acknowledged write without knowing it. So it
-reads the other replicas first. Increments, assignments and DEL skip that round trip: replicas that know more say so
-when they store the write, and a second round completes it (`core.causality.missed_writes`).
+reads the other replicas first. Increments skip that round trip, and so do assignments and DEL at the first replica:
+replicas that know more say so when they store the write, and a second round completes it
+(`core.causality.missed_writes`).
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -106,7 +107,9 @@ class CellOperation:
             return
         rules = Rules(bucket.ttl_ms, coordinator.view.metadata.level)
         has_read = self._settled or self._read_failure is not None
-        completes = rules.level > 1 and need_no_read(self._changes)
+        is_first = placement.replicas[0] == coordinator.ports.number
+        # After a failed read, the second round is the only way to learn what was missed.
+        completes = rules.level > 1 and need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
             self._read(bucket, placement)
             return
@@ -226,6 +229,8 @@ class CellOperation:
         first = self._first
         if first is None:
             return None, 0
+        view = self._coordinator.view
+        first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
         known = self._with(found, [first.sent, *self._held])
         write, marker = self._coordinator.storage.new_versions.change_cells(known, rules)
         replies = first.complete(write, self._changes, self._held, rules)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import EXPIRY, has_names
-from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, Change
+from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
@@ -272,30 +272,18 @@ class Coordinator:
         )
         in_turn = bool(request.changes) or bucket.serialised
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
-            elsewhere = self._is_for_another(request, bucket, placement, partition)
+            elsewhere = self._is_for_another(request, placement)
         if placement.coordinates and not self.fence.reason and not elsewhere:
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
 
-    def _is_for_another(self, request: PutRequest, bucket: BucketView, placement: Placement, partition: int) -> bool:
+    def _is_for_another(self, request: PutRequest, placement: Placement) -> bool:
         """True if another replica puts the writes of this key in order."""
         own = self.ports.number
         if is_claim(request):
             return next((one for one in placement.replicas if one == own or self.peers.usable(one)), 0) != own
-        return self.peers.in_order(placement.replicas)[:1] != [own] and not (
-            request.changes == DELETE
-            and placement.coordinates
-            and not bucket.serialised
-            and self._holds_no_cells(partition, request)
-        )
-
-    def _holds_no_cells(self, partition: int, request: PutRequest) -> bool:
-        try:
-            record = self.storage.records.previous(storage_key(partition, request.bucket, request.key))[0]
-        except StorageError:
-            return False
-        return record is None or not has_names(record.cells)
+        return self.peers.in_order(placement.replicas)[:1] != [own]
 
     def change_lifetime(self, request: LifetimeRequest, reply: LifetimeReply) -> None:
         """Change when the values of a key expire."""

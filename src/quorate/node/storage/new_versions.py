@@ -19,6 +19,7 @@ from quorate.core.causality.cell_events import Rules, writes_level_2
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
+    as_blind,
     context_after,
     context_of,
     has_ended,
@@ -129,7 +130,12 @@ class NewVersions:
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
             now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
-            kind, expiry_ms = request.lifetime(ttl_ms, now_ms, self._view.metadata.level)
+            level = self._view.metadata.level
+            kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
+            if seen is None and level > 1:
+                kind = as_blind(kind)
+        elif not replaces_all and self._view.converting is not None and self._view.bucket_of(key).converting:
+            expiry_ms = self._clock.wall_ms()  # A backdated tombstone (`core.conversion`).
         return self._add(
             found,
             name,
@@ -199,6 +205,8 @@ class NewVersions:
         if here.clock.get(actor, 0) > _COUNTER_MAX:
             actor = self._epochs.mint()  # Nobody has counted so far: a peer has made that up.
         time = self._hybrid_clock.tick(self._clock.wall_ms(), max(here.time, context.time))
+        if kind == TOMBSTONE and expiry_ms and not replaces_all:
+            time = min(context.time + 1, time)
         new = update(record, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))

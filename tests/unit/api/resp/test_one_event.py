@@ -130,17 +130,13 @@ def test_a_reset_through_any_node_leaves_no_earlier_increments(gap_ms: int, valu
         assert_equal_copies(cluster)
 
 
-def test_keys_without_cells_are_deleted_by_the_node_that_is_asked() -> None:
-    cluster, [client] = clients_of_one_node(1)
-    names = [f"b:{number}" for number in range(50)]
-    for name in names:
-        client.call("SET", name, "v")
+@pytest.mark.parametrize("value", ["SET", "SADD", "PFADD"])
+def test_of_clients_of_different_nodes_one_is_told_that_it_has_deleted_a_key(value: str) -> None:
+    cluster, _ = clients_of_one_node(1)
+    clients = [ClusterClient(cluster, server_of(cluster, node)) for node in cluster.nodes]
+    clients[0].call(value, "b:k", "v")
     cluster.world.run(10)
-    assert client.call("DEL", *names, "b:none") == 50
-    assert client.call("DEL", *names) == 0
-    assert cluster.counter("forwards") == 0
-    client.call("SADD", names[0], "m")
-    assert client.call("DEL", *names) == 1
+    assert sorted(ask_together(clients, "DEL", "b:k")) == [0, 0, 1]  # type: ignore[type-var]
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+from functools import reduce
 from itertools import permutations
 from typing import Any
 
@@ -11,11 +12,13 @@ import pytest
 
 from quorate.api.resp.server import RespServer
 from quorate.core.buckets import DEFAULTS
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
 from quorate.core.hints import unpack_hint
 from quorate.core.merged_records import merged_records
 from quorate.core.messages import HoldsAsk, Message
+from quorate.core.record import decode_record
 from quorate.core.ring.transition import Stage
 from quorate.core.store import Admin, Failure, GetResult, LifetimeRequest, PutRequest, PutResult, RestoredRecord
 from tests.unit.membership_cluster import MembershipCluster
@@ -526,3 +529,51 @@ def test_a_node_that_may_lag_behind_the_switch_writes_no_keys_one_by_one(lines: 
     cluster.stalled = False
     cluster.run_until(lambda: cluster.nodes[2].view.ring.transition is None, "the plan ends")
     assert not isinstance(last_reply(), Exception)
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_delete_that_misses_a_value_after_the_walk_does_not_remove_it(conflicts: str) -> None:
+    cluster = started()
+    seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
+    cluster.stalled = True
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(100)
+    cluster.cut(1, 2)
+    assert isinstance(cluster.put(2, b"k", b"new", seen), PutResult)
+    assert isinstance(cluster.delete(1, b"k", seen), PutResult)
+    # However the walks interleave with these writes, the copies must show the value in the new mode.
+    copies = [decode_record(body) for body in cluster.bodies(b"k") if body]
+    assert [one.value for one in resolve_last_write_wins(reduce(sync, copies)).siblings] == [b"new"]
+    cluster.heal()
+    cluster.stalled = False
+    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {conflicts}, "the change ends")
+    assert cluster.shown(3, b"k") == b"new"
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("rewritten", [False, True])
+def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(conflicts: str, rewritten: bool) -> None:
+    cluster = started(3, "none", anti_entropy=True)
+    first, second, third = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    cluster.muted = {second, third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(first)
+    disk = dict(cluster.engines[first].data)
+    cluster.muted = set()
+    cluster.world.run(2_000)
+    assert isinstance(cluster.delete(second, b"k", None), PutResult)
+    cluster.come_back(first)
+    cluster.world.run(3_000)
+    cluster.convert(conflicts)
+    if rewritten:
+        cluster.put(second, b"k", changes=add(5), w=3)
+    cluster.kill(first)
+    cluster.set_back(first, disk, machine_restarts=True)
+    cluster.come_back(first)
+    cluster.run_until(lambda: cluster.mode(first) == conflicts, "it learns of the change")
+    cluster.run_until(lambda: not cluster.nodes[first].filling.partitions, "it is filled")
+    assert cluster.values(first, b"k", r=3) == ([b"5"] if rewritten else [])
+    assert cluster.values(first, b"other", r=3) == [b"v"]

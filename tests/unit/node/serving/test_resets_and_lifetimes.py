@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
@@ -201,3 +202,64 @@ def test_an_increment_does_not_hide_other_siblings(other: str, shown: list[bytes
     assert cluster.call(cluster.second, "INCR b:k") == 9
     cluster.call(cluster.second, f"KV.PUT b:k 20 CTX {cluster.context()}")
     assert [row[0] for row in cluster.call(cluster.second, "KV.GET b:k")[1]] == [b"20"]
+
+
+@pytest.mark.parametrize(
+    ("before", "missed", "line"),
+    [
+        ("SET b:k v", "DEL b:k", "DEL b:k"),
+        ("SET b:k v", "GETDEL b:k", "DEL b:k"),
+        ("SADD b:k a", "SADD b:k b", "SADD b:k b"),
+        ("HSET b:k a 1", "HSET b:k b 1", "HSET b:k b 2"),
+        ("PFADD b:k a", "PFADD b:k b", "PFADD b:k b"),
+    ],
+)
+@pytest.mark.parametrize("stale_is_first", [True, False])
+def test_a_missed_write_counts_as_earlier_whatever_its_time(
+    before: str, missed: str, line: str, stale_is_first: bool
+) -> None:
+    cluster = Cluster("strict=true")
+    stale, other = (cluster.first, cluster.second) if stale_is_first else (cluster.second, cluster.first)
+    cluster.call(cluster.first, before)
+    cluster.part(stale)
+    cluster.call(other, missed)
+    # The stale node's clock is just behind that write when the command begins, and past it in the second round.
+    written_ms = cluster.nodes[other].storage.hybrid_clock.tick(0) >> LOGICAL_BITS
+    cluster.ports[stale].skew_ms += written_ms - 1 - cluster.ports[stale].wall_ms()
+    cluster.heal(introduced=True)
+    if not stale_is_first:
+        cluster.cut(stale, other)
+    assert cluster.call(stale, line) == 0
+
+
+@pytest.mark.parametrize(
+    ("properties", "newer"),
+    [
+        ("ttl=0", "SET b:k new EX 20"),
+        ("ttl=20", "SET b:k new"),
+        ("ttl=20", "GETSET b:k new"),
+        ("ttl=0", "KV.PUT b:k new TTL 20 TYPE text/plain"),
+        ("ttl=0", "SET b:k new; EXPIRE b:k 20"),
+    ],
+)
+def test_the_expiry_of_a_value_does_not_uncover_one_that_it_has_missed(properties: str, newer: str) -> None:
+    cluster = Cluster(properties)
+    cluster.call(cluster.first, "SET b:k first")
+    cluster.on_both_sides("KV.PUT b:k 7 TTL 0", newer)
+    assert [row[0] for row in cluster.call(cluster.second, "KV.GET b:k")[1]] == [b"7", b"new"]
+    cluster.wait(hours=0.01)
+    assert cluster.call(cluster.second, "GET b:k") is None
+    assert cluster.call(cluster.second, "INCR b:k; GET b:k") == b"1"
+
+
+@pytest.mark.parametrize(
+    ("older", "newer"),
+    [("KV.PUT b:k old CTX {context}", "SET b:k new EX 20"), ("SET b:k old", "KV.PUT b:k new TTL 20 CTX {context}")],
+)
+def test_a_sibling_keeps_its_own_lifetime_if_either_write_had_a_context(older: str, newer: str) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "SET b:k first")
+    context = cluster.context()
+    cluster.on_both_sides(older.replace("{context}", context), newer.replace("{context}", context))
+    cluster.wait(hours=0.01)
+    assert cluster.call(cluster.second, "GET b:k") == b"old"
