@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from quorate.core import steps
 from quorate.core.errors import CallerError
@@ -13,6 +13,9 @@ from quorate.data.session import Failed, Operation, Session
 
 Item = TypeVar("Item")
 T = TypeVar("T")
+
+_STARTED_PER_TURN: Final = 256
+"""Operations that end immediately, such as reads of local keys, would otherwise hold the event loop to the last one."""
 
 
 async def for_each(session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]) -> list[T]:
@@ -35,6 +38,8 @@ async def for_each(session: Session, items: Sequence[Item], operation: Callable[
 class _FanOut:
     def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
         self._memory = session.database.memory
+        # The body of a transaction may be a script, which cannot wait.
+        self._scheduler = session.database.scheduler if session.workspace is None else None
         self._items = items
         self._operation = operation
         self._started = 0
@@ -48,7 +53,14 @@ class _FanOut:
         if self._starting:
             return
         self._starting = True
+        self._start_some(done)
+
+    def _start_some(self, done: Callable[[None], None]) -> None:
+        turn_ends = self._started + _STARTED_PER_TURN
         while self._started < len(self._items) and not self.errors and self._in_flight() < self._in_flight_max():
+            if self._started == turn_ends and self._scheduler is not None:
+                self._scheduler.call_soon(partial(self._start_some, done))
+                return
             self._started += 1
             steps.run(self._run(self._started - 1), partial(self._on_ended, done))
         self._starting = False

@@ -1,23 +1,44 @@
 """Redis's glob patterns on bytes: `*`, `?`, `[a-z]`, `[^x]` and backslash.
 
-Cost is at most pattern x text: only the latest `*` is ever gone back to, which is enough, because a `*` that matched as
-little as possible leaves the most for those after it.
+The stars split a pattern into segments of fixed lengths. The first and the last are compared with the ends of the text.
+Each other one takes its earliest match, which leaves the most for those after it. So nothing is tried twice, and the
+cost is at most pattern x text, in C.
 
-Rejected: translating to a regular expression. Several `*` then cost a power of the text's length, and patterns come
-from clients.
+Rejected: one regular expression for the whole pattern. Several `*` then cost a power of the text's length, and patterns
+come from clients.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-Token = Callable[[int], bool] | None
-"""A test of one byte, or None for `*`."""
+import re
+from functools import cached_property
 
 
-def _never(_: int) -> bool:
-    """Past the end of a pattern no byte matches."""
-    return False
+class _Segment:
+    """A part of a pattern without a `*`."""
+
+    def __init__(self, parts: list[int | bytes]) -> None:
+        """`parts`: for each byte of the text, that byte, or an expression that matches it."""
+        self.size = len(parts)
+        literal = bytes([part for part in parts if isinstance(part, int)])
+        self._literal = literal if len(literal) == len(parts) else None
+        self._parts = parts if self._literal is None else []
+
+    @cached_property
+    def _expression(self) -> re.Pattern[bytes]:
+        return re.compile(
+            b"".join([b"\\x%02x" % part if isinstance(part, int) else part for part in self._parts]), re.S
+        )
+
+    def find(self, text: bytes, begin: int, end: int) -> int:
+        """The start of the first match within `text[begin:end]`, or -1."""
+        if self._literal is not None:
+            return text.find(self._literal, begin, end)
+        found = self._expression.search(text, begin, end)
+        return -1 if found is None else found.start()
+
+
+Glob = list[_Segment]
 
 
 def literal_prefix(pattern: bytes) -> bytes:
@@ -32,34 +53,34 @@ def literal_prefix(pattern: bytes) -> bytes:
     return bytes(found)
 
 
-def compile_glob(pattern: bytes) -> list[Token]:
-    """The pattern as a list of tests, for `matches`."""
-    tokens: list[Token] = []
+def compile_glob(pattern: bytes) -> Glob:
+    """The segments of a pattern, for `matches`."""
+    segments: list[list[int | bytes]] = [[]]
     at = 0
     while at < len(pattern):
         byte = pattern[at]
         at += 1
         if byte == ord("*"):
-            if not tokens or tokens[-1] is not None:
-                tokens.append(None)
+            if segments[-1] or len(segments) == 1:
+                segments.append([])
         elif byte == ord("?"):
-            tokens.append(lambda _: True)
+            segments[-1].append(b".")
         elif byte == ord("["):
-            token, at = _set(pattern, at)
-            tokens.append(token)
+            expression, at = _set(pattern, at)
+            segments[-1].append(expression)
         else:
             if byte == ord("\\") and at < len(pattern):
                 byte = pattern[at]
                 at += 1
-            tokens.append(byte.__eq__)
-    return tokens
+            segments[-1].append(byte)
+    return [_Segment(parts) for parts in segments]
 
 
-def _set(pattern: bytes, at: int) -> tuple[Token, int]:
-    """The set that begins at `at`, after its bracket, and where the pattern goes on."""
+def _set(pattern: bytes, at: int) -> tuple[bytes, int]:
+    """An expression for the set that begins at `at`, after its bracket, and where the pattern goes on."""
     negated = pattern[at : at + 1] == b"^"
     at += negated
-    members: set[int] = set()
+    ranges = []
     while at < len(pattern) and pattern[at] != ord("]"):
         if pattern[at] == ord("\\") and at + 1 < len(pattern):
             at += 1
@@ -68,27 +89,23 @@ def _set(pattern: bytes, at: int) -> tuple[Token, int]:
         if pattern[at : at + 1] == b"-" and at + 1 < len(pattern) and pattern[at + 1] != ord("]"):
             high = pattern[at + 1]
             at += 2
-        members.update(range(min(low, high), max(low, high) + 1))
-    if negated:
-        return (lambda byte: byte not in members), at + 1
-    return members.__contains__, at + 1
+        ranges.append(b"\\x%02x-\\x%02x" % (min(low, high), max(low, high)))
+    if not ranges:
+        return b"." if negated else b"(?!)", at + 1
+    return b"[%b%b]" % (b"^" * negated, b"".join(ranges)), at + 1
 
 
-def matches(tokens: list[Token], text: bytes) -> bool:
+def matches(glob: Glob, text: bytes) -> bool:
     """Does the whole of `text` match?"""
-    at = position = 0
-    star = star_position = -1
-    while position < len(text):
-        token = tokens[at] if at < len(tokens) else _never
-        if token is None:
-            star, star_position = at, position
-            at += 1
-        elif token(text[position]):
-            at += 1
-            position += 1
-        elif star >= 0:
-            star_position += 1
-            at, position = star + 1, star_position
-        else:
+    first, last = glob[0], glob[-1]
+    at, end = first.size, len(text) - last.size
+    if len(glob) == 1:
+        return end == 0 and first.find(text, 0, at) == 0
+    if at > end or first.find(text, 0, at) < 0 or last.find(text, end, len(text)) < 0:
+        return False
+    for place in range(1, len(glob) - 1):
+        found = glob[place].find(text, at, end)
+        if found < 0:
             return False
-    return all(token is None for token in tokens[at:])
+        at = found + glob[place].size
+    return True

@@ -30,7 +30,7 @@ async def _page(
     """
     rights = session.account.rights(to_write)
     buckets = pattern.buckets(rights)
-    at, _, inside = cursor.rpartition(".")
+    at, _, inside = cursor.partition(".")
     later = [ALL_BUCKETS] if buckets is None else [bucket for bucket in buckets if bucket.hex() >= at]
     found: list[bytes] = []
     for place, bucket in enumerate(later):

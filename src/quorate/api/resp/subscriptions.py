@@ -18,7 +18,7 @@ from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.users import ANY, Account
-from quorate.data.glob import Token, compile_glob, literal_prefix, matches
+from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -101,7 +101,7 @@ class Subscriptions:
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
         """By kind, and by the channel or pattern."""
-        self._globs: dict[bytes, list[Token]] = {}
+        self._globs: dict[bytes, Glob] = {}
         """The patterns."""
         self._held_bytes = 0
 

@@ -14,7 +14,7 @@ from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.core.cells import values
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX
-from quorate.data.glob import Token, compile_glob, matches
+from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.types import cells
 
 _PAGE_MIN: Final = 128
@@ -97,7 +97,7 @@ def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) ->
     return run
 
 
-def _pattern(text: bytes) -> list[Token]:
+def _pattern(text: bytes) -> Glob:
     if len(text) > _PATTERN_BYTES_MAX:
         raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(text)}")
     return compile_glob(text)

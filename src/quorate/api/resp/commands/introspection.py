@@ -66,6 +66,8 @@ def _listed(names: list[str], options: list[str]) -> list[str]:
         case []:
             return names
         case ["filterby", "pattern", pattern] if len(pattern) <= _PATTERN_BYTES_MAX:
+            if len(pattern) > _PATTERN_BYTES_MAX:
+                raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes")
             glob = compile_glob(pattern.encode("latin-1"))
             return [name for name in names if matches(glob, name.encode())]
         case _:
