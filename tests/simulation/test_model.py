@@ -97,6 +97,18 @@ STORIES = {
         ["None"],
         ["'a'"],
     ),
+    "a put can return after a delete only until it is answered": (
+        "siblings",
+        ["1 1-5: SET a → 'OK'", "1 2-4: DEL → 1", "1 6-7: GET → 'a'", "1 8-9: DEL → 1", "1 10-11: GET"],
+        ["None"],
+        ["'a'"],
+    ),
+    "an increment that an expired SET had not seen counts with the next": (
+        "lww",
+        ["1 1-2 eu: INCRBY 5 → 5", "1 10-11 us: SET 100 PX 9 → 'OK'", "1 50-51 eu: INCRBY 1 → 6", "2 60-61: GET"],
+        ["'6'", "'1'"],
+        ["'5'", "'101'"],
+    ),
     "an unknown outcome is all or nothing": (
         "none",
         ["1 1-2: INCRBY 1; INCRBY 10 → ?", "1 3-4: GET"],

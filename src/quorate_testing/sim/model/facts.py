@@ -106,11 +106,14 @@ def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> li
     left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
     # As with a delete, an increment that the command had not seen may count, if its counter is used again.
     counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int) and lifetime.own}
+    # It may be older than the value, unless it can belong to an earlier generation.
+    is_first = not any(other.end.surely_before(lifetime.since) for other in lifetimes_in(facts))
     unseen = [
         fact
         for fact in facts
         if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.write]
-        if fact.at != LONG_AGO and fact.write not in lifetime.saw and not fact.at.surely_before(lifetime.since)
+        if fact.at != LONG_AGO and fact.write not in lifetime.saw
+        if is_first or not fact.at.surely_before(lifetime.since)
     ]
     return left + [fact for fact in unseen if choose.maybe()]
 

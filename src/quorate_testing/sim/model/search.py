@@ -115,7 +115,26 @@ def _replaces_all(operation: Operation) -> bool:
 
 def explain(history: Sequence[Operation]) -> Verdict:
     """Does the model allow this history of one key?"""
-    return _Search([part for operation in history for part in _parts(operation, history)]).verdict()
+    parts = [part for operation in history for part in _parts(operation, history)]
+    verdict = _Search(parts).verdict()
+    if verdict.unexplained is None:
+        return verdict
+    # A put that is not answered yet can return after a DEL has removed it: its second round writes it again.
+    for put in parts:
+        if put.round <= verdict.unexplained.round and _races_a_delete(put, parts):
+            again = replace(put, follows=put, name=object())
+            if (other := _Search([*parts, again]).verdict()).unexplained is None:
+                return other
+    return verdict
+
+
+def _races_a_delete(put: Operation, history: Sequence[Operation]) -> bool:
+    """Is it a put without a context, during which a DEL reported that it removed something?"""
+    words = put.commands[0]
+    if put.decided or words[0] not in ("SET", "KV.PUT") or "CTX" in words or put.replies != ["OK"]:
+        return False
+    deletes = [one for one in history if one.commands[0][0] == "DEL" and one.replies == [1]]
+    return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in deletes)
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
