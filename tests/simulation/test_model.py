@@ -107,7 +107,7 @@ STORIES = {
         "lww",
         ["1 1-2 eu: INCRBY 5 → 5", "1 10-11 us: SET 100 PX 9 → 'OK'", "1 50-51 eu: INCRBY 1 → 6", "2 60-61: GET"],
         ["'6'", "'1'"],
-        ["'5'", "'101'"],
+        ["'5'", "None"],
     ),
     "an unknown outcome is all or nothing": (
         "none",
