@@ -1,0 +1,96 @@
+"""Runs the programs in `queues/`: real workers and a producer of one job queue, each a process.
+
+A program has two arguments, a role and a port. With `work`, it runs jobs, and appends "NUMBER PORT" for each to the
+file `$JOBS_FILE`. With `add`, it adds a job for each number on its input, and prints "accepted" or why it failed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+PROGRAMS = Path(__file__).parent / "queues"
+TIMEOUT_S = 90
+_ERROR = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback).*$", re.MULTILINE)
+
+
+class JobQueue:
+    """`command` starts the program. There is a worker for each of the `ports`, and the producer uses the first."""
+
+    def __init__(self, command: Sequence[str | Path], ports: Sequence[int], folder: Path) -> None:
+        self.accepted: list[int] = []
+        self.failures: list[str] = []
+        self._folder = folder
+        self._jobs = folder / "jobs"
+        self._jobs.touch()
+        self._workers = [self._start([*command, "work", str(port)], f"worker{at}") for at, port in enumerate(ports)]
+        self._producer = self._start([*command, "add", str(ports[0])], "producer", subprocess.PIPE)
+
+    def _start(self, command: list[str | Path], name: str, pipe: int | None = None) -> subprocess.Popen[str]:
+        with (self._folder / f"{name}.log").open("wb") as log:
+            return subprocess.Popen(
+                command,
+                stdin=pipe or subprocess.DEVNULL,
+                stdout=pipe or log,
+                stderr=log,
+                env={**os.environ, "JOBS_FILE": str(self._jobs), "C_FORCE_ROOT": "1"},
+                text=True,
+                start_new_session=True,  # Workers have children.
+            )
+
+    def add(self, count: int, meanwhile: Callable[[], object] = lambda: None) -> None:
+        """Add jobs. `meanwhile` is called after the first."""
+        producer, first = self._producer, len(self.accepted) + len(self.failures)
+        assert producer.stdin is not None and producer.stdout is not None
+        producer.stdin.write("".join(f"{number}\n" for number in range(first, first + count)))
+        producer.stdin.flush()
+        for number in range(first, first + count):
+            line = producer.stdout.readline()
+            assert line, f"the producer has ended:\n{self.logs()}"
+            self.accepted.append(number) if line == "accepted\n" else self.failures.append(line)
+            if number == first:
+                meanwhile()
+
+    def runs(self) -> list[tuple[int, int]]:
+        """The number of each job that has run, and the port of its worker."""
+        lines = self._jobs.read_text().split("\n")[:-1]
+        return [(int(number), int(port)) for number, port in map(str.split, lines)]
+
+    def wait_for_jobs(self) -> None:
+        """Until every accepted job has run. No worker may exit."""
+        ends_s = time.monotonic() + TIMEOUT_S
+        while missing := set(self.accepted) - {number for number, _ in self.runs()}:
+            assert self.all_work(), f"a worker has exited:\n{self.logs()}"
+            assert time.monotonic() < ends_s, f"jobs {sorted(missing)} did not run:\n{self.logs()}"
+            time.sleep(0.02)
+
+    def warm_up(self, ports: int) -> None:
+        """Add jobs until workers of this many ports have run one."""
+        ends_s = time.monotonic() + TIMEOUT_S
+        while len({port for _, port in self.runs()}) < ports:
+            assert self.all_work() and time.monotonic() < ends_s, f"a worker gets no job:\n{self.logs()}"
+            self.add(3)
+            self.wait_for_jobs()
+            time.sleep(0.1)
+
+    def all_work(self) -> bool:
+        return all(worker.poll() is None for worker in self._workers)
+
+    def errors(self) -> list[str]:
+        return [*self.failures, *_ERROR.findall(self.logs())]
+
+    def logs(self) -> str:
+        paths = sorted(self._folder.glob("*.log"))
+        return "\n".join(f"--- {path.stem}\n{path.read_text(errors='replace')}" for path in paths)
+
+    def close(self) -> None:
+        for process in (*self._workers, self._producer):
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.communicate()

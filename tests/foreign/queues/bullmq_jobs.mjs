@@ -1,0 +1,24 @@
+// BullMQ. tests/foreign/job_queues.py describes the arguments.
+
+import { appendFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { Queue, Worker } from "bullmq";
+
+const [role, port] = process.argv.slice(2);
+const options = { connection: { host: "127.0.0.1", port: Number(port) } };
+
+if (role === "work") {
+  const record = async (job) => appendFileSync(process.env.JOBS_FILE, `${job.data.number} ${port}\n`);
+  new Worker("jobs", record, options).on("error", (error) => console.error("ERROR", error));
+} else {
+  const queue = new Queue("jobs", options);
+  for await (const line of createInterface({ input: process.stdin })) {
+    try {
+      await queue.add("record", { number: Number(line) });
+      console.log("accepted");
+    } catch (error) {
+      console.log(`failed: ${error.message}`);
+    }
+  }
+  await queue.close();
+}

@@ -1,0 +1,26 @@
+"""Celery with its Redis broker. `tests/foreign/job_queues.py` describes the arguments."""
+
+import os
+import sys
+
+from celery import Celery
+
+role, port = sys.argv[1:]
+app = Celery("jobs", broker=f"redis://127.0.0.1:{port}/0")
+
+
+@app.task(name="record")
+def record(number):
+    with open(os.environ["JOBS_FILE"], "a") as file:
+        file.write(f"{number} {port}\n")
+
+
+if role == "work":
+    app.worker_main(["--quiet", "worker", "--concurrency=1", f"--hostname={os.getpid()}@test", "--loglevel=WARNING"])
+else:
+    for line in sys.stdin:
+        try:
+            record.delay(int(line))
+            print("accepted", flush=True)
+        except Exception as error:
+            print(f"failed: {error!r}", flush=True)
