@@ -52,4 +52,6 @@ def _proposer_port(cluster: Cluster, key: str) -> int:
     """Of the node that orders the writes of the queue. Its loss hurts most."""
     with Redis.from_url(f"redis://{cluster.address()}") as client:
         slot = client.execute_command("CLUSTER", "KEYSLOT", key)
-        return next(first[1] for low, high, first, *_ in client.execute_command("CLUSTER", "SLOTS") if low <= slot <= high)
+        return next(
+            first[1] for low, high, first, *_ in client.execute_command("CLUSTER", "SLOTS") if low <= slot <= high
+        )

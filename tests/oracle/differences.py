@@ -49,13 +49,8 @@ DIFFERENCES = [
         """,
         conditional=True,
     ),
-    Difference(
-        "streams, geospatial indexes",
-        """
-        XADD key * value value
-        GEOADD key 1 1 value
-        """,
-    ),
+    Difference("[streams](#streams)", "XADD key * value value\nXREAD STREAMS key 0", conditional=True),
+    Difference("geospatial indexes", "GEOADD key 1 1 value"),
     Difference("[bitmaps](#bitmaps)", "SETBIT key 1 1\nBITFIELD key INCRBY u8 0 1", conditional=True),
     Difference("keyspace notifications"),
     Difference("`INCR` returns each number once"),

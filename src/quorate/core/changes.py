@@ -83,6 +83,11 @@ Outcome = Amount | Body | None
 Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 
+def writes_stream(changes: tuple[Change, ...]) -> bool:
+    """True if these changes are for a stream. Only a `CLEAR` can come before its cells."""
+    return bool(changes) and STREAM in (changes[0].name[:1], changes[min(1, len(changes) - 1)].name[:1])
+
+
 def are_possible(changes: tuple[Change, ...]) -> bool:
     """Could a node ask for these? What a peer forwards may be anything that has the right types."""
     return all(map(_is_possible, changes))

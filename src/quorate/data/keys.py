@@ -14,6 +14,7 @@ from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 
 Key = tuple[bytes, bytes]
 """(bucket, key), as `core.keyspace.split_name` gives them."""
+STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
@@ -24,6 +25,15 @@ def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> Non
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if not store.bucket_properties(bucket).serialised:
             raise CallerError(needs_serialised(bucket, *why)) if store.serves else Failed(NOT_SERVING)
+
+
+def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
+    """Raise unless these keys can hold streams. `store` is the node, and not a workspace."""
+    if not store.serves:
+        raise Failed(NOT_SERVING)
+    require_no_conflicts(store, keys, *STREAMS_NEED)
+    if store.transactions() is None:
+        raise CallerError("streams need feature level 2; run `quorate level raise`")
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from msgspec.structs import replace
 
 from quorate.core import steps
-from quorate.core.changes import REMOVE
+from quorate.core.changes import REMOVE, writes_stream
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.keyspace import ALL_BUCKETS
 from quorate.core.store import (
@@ -36,7 +36,7 @@ from quorate.core.store import (
 from quorate.core.users import EVERYTHING, Account
 from quorate.data.database import Database
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
-from quorate.data.keys import Key
+from quorate.data.keys import Key, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
 
@@ -146,6 +146,8 @@ class Session:
 
     async def put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
+        if writes_stream(request.changes):  # Copies and imports write streams too.
+            require_streams(self.database.store, [(request.bucket, request.key)])
         options = self._options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self._left_ms())

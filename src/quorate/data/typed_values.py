@@ -3,6 +3,7 @@
 A hash is `{"field": "value"}`, a list `["element"]`, a set `["member"]`, and a sorted set `{"member": score}`. A
 HyperLogLog is `{"count": 3, "registers": "…"}`, with its registers compressed; the count is for people. Bytes that are
 not UTF-8 become lone surrogates ("\\udcff"), as in Python's file names, so what was exported can be imported again.
+`data.types.streams.documents` has the form of a stream.
 """
 
 from __future__ import annotations
@@ -17,7 +18,19 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core.buckets import needs_serialised
-from quorate.core.cells import EXPIRY, HASH, HYPERLOGLOG, LIST, LIST_MIDDLE, SET, SORTED_SET, score_of, value_of, values
+from quorate.core.cells import (
+    EXPIRY,
+    HASH,
+    HYPERLOGLOG,
+    LIST,
+    LIST_MIDDLE,
+    SET,
+    SORTED_SET,
+    STREAM,
+    score_of,
+    value_of,
+    values,
+)
 from quorate.core.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.core.errors import CallerError
 from quorate.core.hyperloglog import REGISTER_MAX, REGISTERS, estimate
@@ -25,7 +38,9 @@ from quorate.core.limits import CELLS_MAX
 from quorate.core.record import Sibling
 from quorate.core.record_types import CellValue
 from quorate.core.store import Collection, GetResult, PutRequest
+from quorate.data.keys import STREAMS_NEED
 from quorate.data.types.cells import check_cell_name
+from quorate.data.types.streams import documents as streams
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",
@@ -33,6 +48,7 @@ MEDIA_TYPES: Final = {
     LIST: "application/vnd.quorate.list+json",
     SET: "application/vnd.quorate.set+json",
     SORTED_SET: "application/vnd.quorate.sorted-set+json",
+    STREAM: "application/vnd.quorate.stream+json",
 }
 _KINDS: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
 _encode: Final = msgspec.json.Encoder().encode
@@ -50,6 +66,8 @@ def _as_sibling(collection: Collection) -> Sibling:
         registers = value_of(collection.cells)
         assert isinstance(registers, bytes)
         document = {"count": estimate(registers), "registers": b64encode(zlib.compress(registers)).decode()}
+    elif kind == STREAM:
+        document = streams.document_of(collection.cells)
     elif kind == LIST:
         document = [_json_value(value) for _, value in values(collection.cells)]
     else:
@@ -103,6 +121,8 @@ def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
     kind = _KINDS[request.content_type]
     if kind == LIST and not serialised:
         raise CallerError(needs_serialised(request.bucket, "lists need", "concurrent changes cannot be merged"))
+    if kind == STREAM and not serialised:
+        raise CallerError(needs_serialised(request.bucket, *STREAMS_NEED))
     try:
         document = json.loads(request.value)
     except (ValueError, RecursionError) as error:
@@ -128,6 +148,10 @@ def _cells(kind: bytes, document: Any) -> Iterator[tuple[bytes, CellValue]]:
     """Name and value of each cell of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
         yield b"", _registers(document)
+    elif kind == STREAM:
+        for cell in streams.cells_of(document):
+            check_cell_name(len(cell[0]))
+            yield cell
     elif kind == SET and isinstance(document, list):
         for member in document:
             yield _name(member), None

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from pathlib import Path
 
 from celery import Celery
 
@@ -11,7 +12,7 @@ app = Celery("jobs", broker=f"redis://127.0.0.1:{port}/0")
 
 @app.task(name="record")
 def record(number):
-    with open(os.environ["JOBS_FILE"], "a") as file:
+    with Path(os.environ["JOBS_FILE"]).open("a") as file:
         file.write(f"{number} {port}\n")
 
 

@@ -2,13 +2,14 @@
 
 import os
 import sys
+from pathlib import Path
 
 from redis import Redis
 from rq import Queue, Worker
 
 
 def record(number):
-    with open(os.environ["JOBS_FILE"], "a") as file:
+    with Path(os.environ["JOBS_FILE"]).open("a") as file:
         file.write(f"{number} {sys.argv[2]}\n")
 
 

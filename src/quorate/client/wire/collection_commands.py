@@ -29,6 +29,7 @@ _TYPES: Final = {
     "hash": ("a map", "bucket.map"),
     "list": ("a list", "bucket.get"),
     "set": ("a set", "bucket.set"),
+    "stream": ("a stream", "bucket.get"),
     "zset": ("a sorted set", "bucket.sorted_set"),
 }
 """Redis' name of a type → what it is called in Python, and what reads it."""

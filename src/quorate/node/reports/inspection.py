@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core.causality.actor import epoch_of, member_of
-from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, cells_of_type
+from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, cells_of_type
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
@@ -43,6 +43,7 @@ CELL_TYPES: Final = {
     LIST: "list",
     SET: "set",
     SORTED_SET: "sorted set",
+    STREAM: "stream",
 }
 _STATES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 

@@ -141,7 +141,6 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
         ("FCALL", "use EVAL"),
         ("SORT", "ZRANGE returns it in order"),
         ("WAIT", "KV.PUT with W"),
-        ("XADD", "read them with KV.RANGE"),
         ("DUMP", "quorate export"),
         ("MSETEX", "use SET for each"),
         ("HEXPIRE", "use EXPIRE for the hash"),

@@ -20,9 +20,6 @@ _GROUPS: dict[str, str] = {
         "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HPERSIST HEXPIRETIME HPEXPIRETIME HGETEX HSETEX"
     ),
     "another client could change the field between the two steps; use HGET and HDEL": "HGETDEL",
-    "there are no streams; use one key for each entry, such as log:{a}2026-12-24T18:00, and read them with KV.RANGE": (
-        "XADD XDEL XLEN XRANGE XREVRANGE XREAD XREADGROUP XACK XGROUP XINFO XPENDING XCLAIM XAUTOCLAIM XTRIM XSETID"
-    ),
     "there are no geospatial indexes; use one key for each place, with its geohash after a {tag}, and KV.RANGE": (
         "GEOADD GEODIST GEOHASH GEOPOS GEOSEARCH GEOSEARCHSTORE GEORADIUS "
         "GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO"

@@ -1,0 +1,116 @@
+"""How soon a blocked worker has its job, and the jobs a second of Celery and RQ, on Quorate and on Redis.
+
+    python benchmarks/job_queues.py [--rounds 3] [--jobs 500] [--wakes 500]
+
+Three nodes (rocksdb, conflicts=none), and a Redis that syncs its log once a second. On Quorate, each of three workers
+uses another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a
+change in the machine's speed affects both alike. Prints the medians.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from local_nodes import free_base_port, running, say
+from redis import Connection, Redis
+
+sys.path.append(str(Path(__file__).parents[1]))
+
+from tests.foreign.job_queues import PROGRAMS, JobQueue
+
+QUEUES = {"Celery": "celery_jobs.py", "RQ": "rq_jobs.py"}
+BLOCKS_S = 0.01
+"""Time for a pop to begin waiting."""
+
+
+@contextmanager
+def redis_server(folder: Path) -> Iterator[int]:
+    """Gives its port. redis-check-rdb is the server under another name."""
+    program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
+    if program is None:
+        raise SystemExit("redis-server is not installed")
+    port = free_base_port(1) + 1
+    options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "yes", "--dir", str(folder)]
+    with subprocess.Popen(["redis-server", *options], executable=program, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout is not None
+            if not any(b"eady to accept connections" in line for line in process.stdout):
+                raise SystemExit("Redis did not start")
+            yield port
+        finally:
+            process.kill()
+
+
+def wake_times_ms(ports: list[int], count: int) -> list[float]:
+    """From the start of a push until the blocked worker has the element, for all pairs of nodes in turn."""
+    workers, producers = [[Connection(host="127.0.0.1", port=port) for port in ports] for _ in range(2)]
+    times_ms = []
+    for turn in range(count):
+        worker, producer = workers[turn % 3], producers[(turn + 1 + turn // 3 % 2) % 3]
+        worker.send_command("BLPOP", "wakes", 10)
+        producer.connect()
+        time.sleep(BLOCKS_S)
+        began_s = time.perf_counter()
+        producer.send_command("RPUSH", "wakes", "job")
+        assert worker.read_response() is not None
+        times_ms.append(1000 * (time.perf_counter() - began_s))
+        producer.read_response()
+    for connection in (*workers, *producers):
+        connection.disconnect()
+    return times_ms
+
+
+def jobs_per_s(program: str, ports: list[int], jobs: int) -> float:
+    """From the first job that is added until the last has run."""
+    command = [sys.executable, str(PROGRAMS / program)]
+    with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
+        queue.warm_up(len(set(ports)))
+        time.sleep(2)  # With one port, the warm-up shows only one worker.
+        began_s = time.perf_counter()
+        queue.add(jobs)
+        queue.wait_for_jobs()
+        rate = jobs / (time.perf_counter() - began_s)
+        if queue.errors():
+            raise SystemExit(queue.logs())
+    with Redis("127.0.0.1", ports[0]) as client:
+        client.flushdb()
+    return rate
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--jobs", type=int, default=500)
+    parser.add_argument("--wakes", type=int, default=500)
+    options = parser.parse_args()
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        running(Path(folder) / "cluster", 3) as nodes,
+        redis_server(Path(folder)) as redis_port,
+    ):
+        defaults = ["bucket", "set", "--defaults", "conflicts=none", "--node", nodes.address()]
+        subprocess.run([sys.executable, "-m", "quorate.cli.main", *defaults], check=True, capture_output=True)
+        quorate = [int(nodes.address(number).rpartition(":")[2]) for number in (1, 2, 3)]
+        servers = {"Quorate": quorate, "Redis": [redis_port] * 3}
+        for name, ports in servers.items():
+            cuts = statistics.quantiles(wake_times_ms(ports, options.wakes), n=100)
+            say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
+        for title, program in QUEUES.items():
+            rounds = [
+                [jobs_per_s(program, ports, options.jobs) for ports in servers.values()] for _ in range(options.rounds)
+            ]
+            ours, theirs = map(statistics.median, zip(*rounds, strict=True))
+            say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,155 @@
+"""XADD, XRANGE and the other commands on entries."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, DataCommand, on_key
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, entries_reply, id_reply, number, options
+from quorate.core.errors import CallerError
+from quorate.data.types.streams import access, entries
+from quorate.data.types.streams.entries import NewId, Trim
+from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, parse_id
+
+
+class _Options(NamedTuple):
+    trim: Trim | None
+    creates: bool
+    end: int
+    """The position of the first argument that is no option."""
+
+
+def _options(arguments: list[bytes], adds: bool) -> _Options:
+    """[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count], in any order"""
+    trim, limit, creates, at = None, None, True, 2
+    while at < len(arguments):
+        name, following = arguments[at].upper(), arguments[at + 1 : at + 3]
+        if name in (b"MAXLEN", b"MINID") and following:
+            if trim is not None:
+                raise CallerError("syntax error, MAXLEN and MINID options at the same time are not compatible")
+            signed = len(following) == 2 and following[0] in (b"=", b"~")
+            trim = _trim(name, following[signed], signed and following[0] == b"~")
+            at += 2 + signed
+        elif name == b"LIMIT" and following:
+            limit, at = number(following[0]), at + 2
+            if limit < 0:
+                raise CallerError("The LIMIT argument must be >= 0.")
+        elif name == b"NOMKSTREAM" and adds:
+            creates, at = False, at + 1
+        elif adds:
+            break
+        else:
+            raise CallerError(SYNTAX)
+    if limit and trim is None:
+        raise CallerError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
+    if trim is None and not adds:
+        raise CallerError("syntax error, XTRIM must be called with a trimming strategy")
+    if limit is not None and (trim is None or not trim.approximate):
+        raise CallerError("syntax error, LIMIT cannot be used without the special ~ option")
+    return _Options(trim and trim._replace(limit=limit or 0), creates, at)
+
+
+def _trim(name: bytes, threshold: bytes, approximate: bool) -> Trim:
+    if name == b"MINID":
+        return Trim(None, parse_id(threshold), approximate, 0)
+    if number(threshold) < 0:
+        raise CallerError("The MAXLEN argument must be >= 0.")
+    return Trim(number(threshold), 0, approximate, 0)
+
+
+def _new_id(text: bytes) -> NewId:
+    if text == b"*":
+        return NewId()
+    if text.endswith(b"-*"):
+        if not text[:-2].isdigit():
+            raise CallerError(INVALID_ID)
+        return NewId(parse_id(text[:-2]) >> 64)
+    found = parse_id(text)
+    return NewId(found >> 64, found & PART_MAX)
+
+
+async def xadd(call: Call, arguments: list[bytes]) -> bytes:
+    """XADD key [options] id field value [field value …]"""
+    trim, creates, at = _options(arguments, adds=True)
+    wanted = _new_id(arguments[at]) if at < len(arguments) else NewId()
+    key, fields = call.key(arguments[1]), arguments[at + 1 :]
+    if not fields or len(fields) % 2:
+        raise CallerError("wrong number of arguments for 'xadd' command")
+    if wanted == NewId(0, 0):
+        raise CallerError("The ID specified in XADD must be greater than 0-0")
+
+    def add(stream: Stream) -> tuple[Id | None, bool]:
+        if not (creates or stream.exists):
+            return None, False
+        added = entries.add(stream, wanted, fields)
+        return added, trim is not None and entries.trim(stream, trim, added)[1]
+
+    added, more = await access.update(call, key, add)
+    if more and trim is not None:
+        call.progress = "the entry was added, and the stream is not fully trimmed"
+        await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim))
+    return replies.null(call.resp3) if added is None else id_reply(added)
+
+
+async def xtrim(call: Call, arguments: list[bytes]) -> bytes:
+    trim = _options(arguments, adds=False).trim
+    assert trim is not None, "XTRIM needs one"
+    key = call.key(arguments[1])
+    return replies.integer(await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim)))
+
+
+async def xdel(call: Call, arguments: list[bytes]) -> bytes:
+    def delete(stream: Stream) -> int:
+        return entries.delete(stream, [parse_id(text) for text in arguments[2:]]) if stream.exists else 0
+
+    return replies.integer(await access.update(call, call.key(arguments[1]), delete))
+
+
+async def xlen(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.integer(await access.read(call, call.key(arguments[1]), Stream.length))
+
+
+def _range(reverse: bool) -> DataCommand:
+    """XRANGE key start end [COUNT n], or XREVRANGE key end start [COUNT n]"""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
+        count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
+        limit = -1 if count is None else max(0, number(count))
+
+        def reply(stream: Stream) -> bytes:
+            if stream.exists and not limit:
+                return replies.null_array(call.resp3)
+            return entries_reply(stream.entries(first, last, limit, reverse), call.resp3)
+
+        return await access.read(call, call.key(arguments[1]), reply)
+
+    return run
+
+
+async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
+    """XSETID key id [ENTRIESADDED n] [MAXDELETEDID id]"""
+    last, given = parse_id(arguments[2]), options(arguments[3:], (), (b"ENTRIESADDED", b"MAXDELETEDID"))
+    added = number(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
+    if added is not None and added < 0:
+        raise CallerError("entries_added must be positive")
+    deleted_max = parse_id(given.get(b"MAXDELETEDID", b"0"))
+    if last < deleted_max:
+        raise CallerError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    await access.update(
+        call, call.key(arguments[1]), lambda stream: entries.set_last_id(stream, last, added, deleted_max)
+    )
+    return replies.OK
+
+
+COMMANDS = [
+    on_key("xadd", xadd, 5, ANY_NUMBER, "Append an entry to a stream", WRITE, GROUP),
+    on_key("xtrim", xtrim, 4, ANY_NUMBER, "Remove the oldest entries of a stream", WRITE, GROUP),
+    on_key("xdel", xdel, 3, ANY_NUMBER, "Remove entries of a stream", WRITE, GROUP),
+    on_key("xlen", xlen, 2, 2, "How many entries a stream has", READ, GROUP),
+    on_key("xrange", _range(reverse=False), 4, ANY_NUMBER, "The entries between two ids", READ, GROUP),
+    on_key("xrevrange", _range(reverse=True), 4, ANY_NUMBER, "XRANGE, with the last entry first", READ, GROUP),
+    on_key("xsetid", xsetid, 3, ANY_NUMBER, "Set the last id of a stream", WRITE, GROUP),
+]

@@ -1,0 +1,191 @@
+"""XGROUP, and the commands on pending entries."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.commands.streams import syntax
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, number, options
+from quorate.core.errors import CallerError
+from quorate.data.types.streams import access, groups
+from quorate.data.types.streams.groups import Claim
+from quorate.data.types.streams.stored import UNKNOWN, Entry, Group, Stream, id_text, parse_id
+
+_SUBCOMMANDS: Final = {
+    b"CREATE": (5, ANY_NUMBER),
+    b"SETID": (5, ANY_NUMBER),
+    b"DESTROY": (4, 4),
+    b"CREATECONSUMER": (5, 5),
+    b"DELCONSUMER": (5, 5),
+    b"HELP": (2, 2),
+}
+_HELP: Final = [
+    b"XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD n]",
+    b"XGROUP SETID key group id|$ [ENTRIESREAD n]",
+    b"XGROUP DESTROY key group",
+    b"XGROUP CREATECONSUMER key group consumer",
+    b"XGROUP DELCONSUMER key group consumer",
+]
+_NO_KEY: Final = (
+    "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to "
+    "create an empty stream automatically."
+)
+_CLAIM_NUMBERS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT")
+_AUTOCLAIM_COUNT: Final = 100
+
+
+async def xgroup(call: Call, arguments: list[bytes]) -> bytes:
+    action = syntax.subcommand(arguments, _SUBCOMMANDS)
+    if action == b"HELP":
+        return replies.bulks(_HELP)
+    key, name = call.key(arguments[2]), arguments[3]
+    if action in (b"CREATE", b"SETID"):
+        return await _set_position(call, arguments, action == b"CREATE")
+
+    def refusal(stream: Stream) -> bytes:
+        if not stream.exists:
+            raise CallerError(_NO_KEY)
+        return syntax.no_group(arguments[2], name) if action != b"DESTROY" and stream.group(name) is None else b""
+
+    if action == b"CREATECONSUMER":
+        return await access.update(
+            call,
+            key,
+            lambda stream: refusal(stream) or replies.integer(groups.create_consumer(stream, name, arguments[4])),
+        )
+
+    def step(stream: Stream) -> tuple[int, bool]:
+        return (
+            groups.destroy(stream, name) if action == b"DESTROY" else groups.delete_consumer(stream, name, arguments[4])
+        )
+
+    return await access.read(call, key, refusal) or replies.integer(await access.remove_in_steps(call, key, step))
+
+
+async def _set_position(call: Call, arguments: list[bytes], creates: bool) -> bytes:
+    """XGROUP CREATE | SETID key group id [options]"""
+    problem = f"unknown subcommand or wrong number of arguments for '{arguments[1].decode()}'. Try XGROUP HELP."
+    given = options(arguments[5:], (b"MKSTREAM",) if creates else (), (b"ENTRIESREAD",), problem)
+    name, text, read = arguments[3], arguments[4], number(given.get(b"ENTRIESREAD", b"-1"))
+    if read < UNKNOWN:
+        raise CallerError("value for ENTRIESREAD must be positive or -1")
+
+    def run(stream: Stream) -> bytes:
+        if not stream.exists and b"MKSTREAM" not in given:
+            raise CallerError(_NO_KEY)
+        if not creates and stream.group(name) is None:
+            return syntax.no_group(arguments[2], name)
+        is_end = not creates and text in (b"-", b"+")
+        last = stream.head().last if text == b"$" else bound(text, high=False) if is_end else parse_id(text)
+        if creates and stream.group(name) is not None:
+            return replies.error("BUSYGROUP", "Consumer Group name already exists")
+        groups.create(stream, name, Group(last, read))
+        return replies.OK
+
+    return await access.update(call, call.key(arguments[2]), run)
+
+
+async def xack(call: Call, arguments: list[bytes]) -> bytes:
+    def acknowledge(stream: Stream) -> int:
+        if stream.group(arguments[2]) is None:
+            return 0
+        return groups.acknowledge(stream, arguments[2], [parse_id(text) for text in arguments[3:]])
+
+    return replies.integer(await access.update(call, call.key(arguments[1]), acknowledge))
+
+
+async def xpending(call: Call, arguments: list[bytes]) -> bytes:
+    """XPENDING key group [[IDLE ms] start end count [consumer]]"""
+    key, group, rest = call.key(arguments[1]), arguments[2], arguments[3:]
+    if not rest:
+        return await access.read(call, key, in_group(arguments, lambda stream: _summary(stream, group, call.resp3)))
+    idle_ms_min = 0
+    if len(rest) >= 3 and rest[0].upper() == b"IDLE":
+        idle_ms_min, rest = number(rest[1]), rest[2:]
+    if len(rest) not in (3, 4):
+        raise CallerError(SYNTAX)
+    count, first, last = max(0, number(rest[2])), bound(rest[0], high=False), bound(rest[1], high=True)
+
+    def rows(stream: Stream) -> bytes:
+        found = (
+            [id_text(entry_id), one.consumer, idle_ms, one.deliveries]
+            for entry_id, one in stream.each_pending(group, rest[3] if len(rest) == 4 else None, first, last)
+            if (idle_ms := groups.idle_ms(stream, one.delivered_ms)) >= idle_ms_min
+        )
+        return replies.encode(list(islice(found, count)), call.resp3)
+
+    return await access.read(call, key, in_group(arguments, rows))
+
+
+def _summary(stream: Stream, group: bytes, resp3: bool) -> bytes:
+    count = stream.pending_count(group)
+    if not count:
+        return replies.array([replies.integer(0), replies.null(resp3), replies.null(resp3), replies.null_array(resp3)])
+    counts = [(name, stream.pending_count(group, name)) for name, _ in stream.consumers(group)]
+    ends = [next(stream.each_pending(group))[0], stream.last_pending(group)]
+    return replies.encode([count, *map(id_text, ends), [[name, b"%d" % own] for name, own in counts if own]], resp3)
+
+
+async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
+    """XCLAIM key group consumer min-idle-time id [id …] [options]"""
+
+    def claim(stream: Stream) -> bytes:
+        idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XCLAIM")
+        end = next((at for at in range(5, len(arguments)) if not arguments[at][:1].isdigit()), len(arguments))
+        valued = (*_CLAIM_NUMBERS, b"LASTID")
+        given = options(arguments[end:], (b"FORCE", b"JUSTID"), valued, "Unrecognized XCLAIM option '{}'")
+        idle_ms, delivered_ms, deliveries = [
+            number(given[name], f"Invalid {name.decode()} option argument for XCLAIM") if name in given else None
+            for name in _CLAIM_NUMBERS
+        ]
+        how = Claim(
+            arguments[3],
+            idle_ms_min,
+            counts=b"JUSTID" not in given,
+            force=b"FORCE" in given,
+            idle_ms=idle_ms or 0,
+            delivered_ms=delivered_ms,
+            deliveries=None if deliveries is None or deliveries < 0 else deliveries,
+            last=parse_id(given.get(b"LASTID", b"0")),
+        )
+        claimed = groups.claim(stream, arguments[2], how, [parse_id(text) for text in arguments[5:end]])
+        return _claimed(claimed, how, call.resp3)
+
+    return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
+
+
+async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
+    """XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]"""
+    idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
+    first, given = bound(arguments[5], high=False), options(arguments[6:], (b"JUSTID",), (b"COUNT",))
+    count = number(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
+    if count < 1:
+        raise CallerError("COUNT must be > 0")
+    how = Claim(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)
+
+    def claim(stream: Stream) -> bytes:
+        cursor, claimed, deleted = groups.claim_idle(stream, arguments[2], how, first, count)
+        return replies.array(
+            [id_reply(cursor), _claimed(claimed, how, call.resp3), replies.array(map(id_reply, deleted))]
+        )
+
+    return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
+
+
+def _claimed(entries: list[Entry], how: Claim, resp3: bool) -> bytes:
+    if how.counts:
+        return syntax.entries_reply(entries, resp3)
+    return replies.array([id_reply(entry_id) for entry_id, _ in entries])
+
+
+COMMANDS = [
+    on_keys("xgroup", xgroup, 2, ANY_NUMBER, "Manage the consumer groups of a stream", WRITE, GROUP, (2, 2, 1)),
+    on_key("xack", xack, 4, ANY_NUMBER, "Acknowledge pending entries", WRITE, GROUP),
+    on_key("xpending", xpending, 3, ANY_NUMBER, "The pending entries of a group", READ, GROUP),
+    on_key("xclaim", xclaim, 6, ANY_NUMBER, "Give pending entries to another consumer", WRITE, GROUP),
+    on_key("xautoclaim", xautoclaim, 6, ANY_NUMBER, "XCLAIM, for the next idle entries", WRITE, GROUP),
+]

@@ -1,0 +1,187 @@
+"""XREAD and XREADGROUP. With BLOCK, `api.resp.blocked` does the waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.api.resp import replies
+from quorate.api.resp.blocked import Request, Taken, blocking
+from quorate.api.resp.call import Call
+from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, entries_reply, no_key_or_group, number
+from quorate.api.resp.options import INTEGER_MAX
+from quorate.core.cells import STREAM
+from quorate.core.errors import CallerError
+from quorate.core.store import Failure
+from quorate.data.keys import Key, require_streams
+from quorate.data.session import Session
+from quorate.data.types import queues
+from quorate.data.types.streams import access, groups
+from quorate.data.types.streams.stored import Id, Stream, parse_id
+
+_VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
+"""How many arguments follow each option."""
+_ONLY_IN_GROUPS: Final = "The {} option is only supported by XREADGROUP. You called XREAD instead."
+_NEW_WITHOUT_GROUP: Final = (
+    "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+)
+_LAST_IN_GROUP: Final = (
+    "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
+    "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+)
+
+
+class _Arguments(NamedTuple):
+    options: dict[bytes, list[bytes]]
+    names: list[bytes]
+    ids: list[bytes]
+
+    @property
+    def limit(self) -> int:
+        return max(0, number(self.options.get(b"COUNT", [b"0"])[0])) or INTEGER_MAX
+
+    @property
+    def timeout_ms(self) -> int | None:
+        if b"BLOCK" not in self.options:
+            return None
+        timeout_ms = number(self.options[b"BLOCK"][0], "timeout is not an integer or out of range")
+        if timeout_ms < 0:
+            raise CallerError("timeout is negative")
+        return timeout_ms
+
+
+def _split(arguments: list[bytes]) -> _Arguments:
+    """The command, options, STREAMS, keys, and an id for each key"""
+    options, at = {}, 1
+    while at < len(arguments) - 1 and (name := arguments[at].upper()) in _VALUES:
+        options[name] = arguments[at + 1 : at + 1 + _VALUES[name]]
+        at += 1 + _VALUES[name]
+    if at >= len(arguments) - 1 or arguments[at].upper() != b"STREAMS":
+        raise CallerError(SYNTAX)
+    rest = arguments[at + 1 :]
+    if len(rest) % 2:
+        raise CallerError("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
+    return _Arguments(options, rest[: len(rest) // 2], rest[len(rest) // 2 :])
+
+
+def _keys(arguments: list[bytes]) -> list[bytes]:
+    try:
+        return _split(arguments).names
+    except CallerError:
+        return []  # The command fails before it reads a key.
+
+
+def _reply(found: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
+    """`found`: the names of streams, and their encoded entries."""
+    if resp3:
+        return replies.pairs([part for name, entries in found for part in (replies.bulk(name), entries)], resp3)
+    return replies.array([replies.array([replies.bulk(name), entries]) for name, entries in found])
+
+
+def _xread(call: Call, arguments: list[bytes]) -> Request:
+    given = _split(arguments)
+    for name in (b"GROUP", b"NOACK"):
+        if name in given.options:
+            raise CallerError(_ONLY_IN_GROUPS.format(name.decode()))
+    count, timeout_ms = given.limit, given.timeout_ms
+    if b">" in given.ids:
+        raise CallerError(_NEW_WITHOUT_GROUP)
+    keys = [call.key(name) for name in given.names]
+    after: list[Id | None] = [None if text in (b"$", b"+") else parse_id(text) for text in given.ids]
+    require_streams(call.database.store, keys)
+
+    async def take(inside: Call, chosen: Sequence[Key], waited: bool) -> Taken | None:
+        found, wanted = [], set(chosen)
+        for at, key in enumerate(keys):
+            if key not in wanted or (waited and not await queues.holds(inside, key, STREAM)):
+                continue
+            start = after[at]
+            if start is None:
+                now: Id = await access.read(inside, key, partial(_start, given.ids[at] == b"+"))
+                start = after[at] = now
+            if entries := await access.read(inside, key, partial(Stream.entries, first=start + 1, limit=count)):
+                found.append((given.names[at], entries_reply(entries, inside.resp3)))
+        return Taken(_reply(found, inside.resp3)) if found else None
+
+    return Request(list(dict.fromkeys(keys)), take, timeout_ms, None)
+
+
+def _start(with_last: bool, stream: Stream) -> Id:
+    """The id that `$` stands for, or `+`."""
+    last = stream.entries(limit=1, reverse=True) if with_last else []
+    return last[0][0] - 1 if last else stream.head().last
+
+
+class _GroupRead:
+    """One XREADGROUP."""
+
+    def __init__(self, call: Call, given: _Arguments) -> None:
+        if b"GROUP" not in given.options:
+            raise CallerError("Missing GROUP option for XREADGROUP")
+        if b"$" in given.ids:
+            raise CallerError(_LAST_IN_GROUP)
+        self.group, self._consumer = given.options[b"GROUP"]
+        self._count = given.limit
+        self._acknowledged = b"NOACK" in given.options
+        self.keys = [call.key(name) for name in given.names]
+        after = [None if text == b">" else parse_id(text) for text in given.ids]
+        self._streams = list(zip(given.names, self.keys, after, strict=True))
+
+    async def take(self, call: Call, chosen: Sequence[Key], waited: bool) -> Taken | None:
+        wanted = set(chosen)
+        streams = [stream for stream in self._streams if stream[1] in wanted]
+        for name, key, _ in streams:
+            if await access.read(call, key, lambda stream: stream.group(self.group)) is None:
+                return Taken(no_key_or_group(name, self.group, " in XREADGROUP with GROUP option"))
+        found, deliveries = [], []
+        for name, key, after in streams:
+            if after is not None:
+                own = await access.update(call, key, partial(self._redeliver, after))
+                found.append((name, entries_reply(own, call.resp3)))
+            elif delivery := await access.update(call, key, self._deliver):
+                found.append((name, entries_reply(delivery.entries, call.resp3)))
+                deliveries.append((key, delivery))
+        return Taken(_reply(found, call.resp3), partial(self._put_back, deliveries)) if found else None
+
+    def _redeliver(self, after: Id, stream: Stream) -> list[tuple[Id, list[bytes] | None]]:
+        return groups.redeliver(stream, self.group, self._consumer, after, self._count)
+
+    def _deliver(self, stream: Stream) -> groups.Delivery | None:
+        return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
+
+    async def _put_back(
+        self, deliveries: list[tuple[Key, groups.Delivery]], session: Session, certain: bool
+    ) -> Failure | None:
+        """If this fails, or the delivery is in doubt, the entries stay pending, and other consumers can claim them."""
+        for key, delivery in deliveries if certain else []:
+            take_back = partial(groups.take_back, name=self.group, delivery=delivery)
+            if failure := await session.outcome(access.update(session, key, take_back)):
+                return failure
+        return None
+
+
+def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
+    given = _split(arguments)
+    timeout_ms = given.timeout_ms
+    read = _GroupRead(call, given)
+    require_streams(call.database.store, read.keys)
+    return Request(list(dict.fromkeys(read.keys)), read.take, timeout_ms, (STREAM, read.group))
+
+
+def _command(
+    name: str, parse: Callable[[Call, list[bytes]], Request], arguments_min: int, summary: str, flags: tuple[str, ...]
+) -> Command:
+    first = arguments_min - 2  # If there is no option.
+    command = blocking(
+        name, parse, (arguments_min, ANY_NUMBER), summary, (*flags, "movablekeys"), GROUP, (first, first, 1)
+    )
+    command.find_keys = _keys
+    return command
+
+
+COMMANDS = [
+    _command("xread", _xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
+    _command("xreadgroup", _xreadgroup, 7, "Take entries for a consumer; with BLOCK, wait for one", WRITE),
+]

@@ -1,0 +1,92 @@
+"""Arguments and replies that several commands on streams share. Errors begin with the words of Redis."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from quorate.api.resp import replies
+from quorate.api.resp.options import INTEGER_MAX
+from quorate.core.errors import CallerError
+from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Id, Stream, id_text, parse_id
+
+GROUP: Final = "stream"
+SYNTAX: Final = "syntax error"
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+
+
+def number(text: bytes, problem: str = "value is not an integer or out of range") -> int:
+    if not _INTEGER.fullmatch(text) or not -INTEGER_MAX - 1 <= int(text) <= INTEGER_MAX:
+        raise CallerError(problem)
+    return int(text)
+
+
+def bound(text: bytes, high: bool) -> Id:
+    """One end of a range, which includes it. `(` excludes the id that follows."""
+    if text in (b"-", b"+"):
+        return ID_MAX if text == b"+" else 0
+    found = parse_id(text.removeprefix(b"("), PART_MAX if high else 0)
+    if text.startswith(b"("):
+        found += -1 if high else 1
+    if not 0 <= found <= ID_MAX:
+        raise CallerError(f"invalid {'end' if high else 'start'} ID for the interval")
+    return found
+
+
+def options(
+    arguments: Sequence[bytes], flags: Sequence[bytes], valued: Sequence[bytes], problem: str = SYNTAX
+) -> dict[bytes, bytes]:
+    """The value of each option; empty for a flag. `problem` may have `{}` for the unknown option."""
+    found, at = {}, 0
+    while at < len(arguments):
+        name = arguments[at].upper()
+        if name in flags:
+            found[name] = b""
+        elif name in valued and at + 1 < len(arguments):
+            at += 1
+            found[name] = arguments[at]
+        else:
+            raise CallerError(problem.format(replies.shown(arguments[at])))
+        at += 1
+    return found
+
+
+def subcommand(arguments: list[bytes], known: Mapping[bytes, tuple[int, int]]) -> bytes:
+    """Its name in upper case. `known` has the least and the greatest number of arguments for each."""
+    command, name = arguments[0].decode(), arguments[1].upper()
+    if name not in known:
+        raise CallerError(f"unknown subcommand '{replies.shown(arguments[1])}'. Try {command.upper()} HELP.")
+    if not known[name][0] <= len(arguments) <= known[name][1]:
+        raise CallerError(f"wrong number of arguments for '{command.lower()}|{name.decode().lower()}' command")
+    return name
+
+
+def id_reply(entry_id: Id) -> bytes:
+    return replies.bulk(id_text(entry_id))
+
+
+def entry_reply(entry_id: Id, fields: list[bytes] | None, resp3: bool) -> bytes:
+    return replies.array([id_reply(entry_id), replies.null_array(resp3) if fields is None else replies.bulks(fields)])
+
+
+def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool) -> bytes:
+    return replies.array([entry_reply(entry_id, fields, resp3) for entry_id, fields in entries])
+
+
+def no_key_or_group(name: bytes, group: bytes, more: str = "") -> bytes:
+    return replies.error(
+        "NOGROUP", f"No such key '{replies.shown(name)}' or consumer group '{replies.shown(group)}'{more}"
+    )
+
+
+def no_group(name: bytes, group: bytes) -> bytes:
+    return replies.error(
+        "NOGROUP", f"No such consumer group '{replies.shown(group)}' for key name '{replies.shown(name)}'"
+    )
+
+
+def in_group(arguments: list[bytes], reply: Callable[[Stream], bytes]) -> Callable[[Stream], bytes]:
+    """`reply`, if the group exists. The arguments begin with the command, the key and the group."""
+    name, group = arguments[1:3]
+    return lambda stream: no_key_or_group(name, group) if stream.group(group) is None else reply(stream)

@@ -1,0 +1,116 @@
+"""A whole stream as a JSON document, with its groups. `data.typed_values` explains how bytes become text."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import msgspec
+
+from quorate.core.errors import CallerError
+from quorate.core.record_types import Cells, CellValue
+from quorate.data.types.streams.members import Members
+from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class _Consumer(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+    seen_ms: _Count
+    active_ms: _Count | None = None
+
+
+class _Pending(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    consumer: str
+    delivered_ms: _Count
+    deliveries: _Count
+
+
+class _Group(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+    last_id: str
+    entries_read: _Count | None = None
+    consumers: list[_Consumer] = []
+    pending: list[_Pending] = []
+
+
+class _Stream(msgspec.Struct, forbid_unknown_fields=True):
+    entries: list[tuple[str, list[str]]]
+    last_id: str = "0-0"
+    max_deleted_id: str = "0-0"
+    entries_added: _Count = 0
+    groups: list[_Group] = []
+
+
+def document_of(cells: Cells) -> Any:
+    """`cells`: all of a stream."""
+    stream = Stream(Members(cells), 0)
+    head = stream.head()
+    entries = [(_shown(entry_id), [_text(part) for part in fields]) for entry_id, fields in stream.entries()]
+    groups = [_shown_group(stream, name, group) for name, group in stream.groups()]
+    return msgspec.to_builtins(_Stream(entries, _shown(head.last), _shown(head.deleted_max), head.added, groups))
+
+
+def _shown_group(stream: Stream, name: bytes, group: Group) -> _Group:
+    consumers = [_Consumer(_text(one), times.seen_ms, _known(times.active_ms)) for one, times in stream.consumers(name)]
+    pending = [
+        _Pending(_shown(entry_id), _text(one.consumer), one.delivered_ms, one.deliveries)
+        for entry_id, one in stream.each_pending(name)
+    ]
+    return _Group(_text(name), _shown(group.last), _known(group.read), consumers, pending)
+
+
+def cells_of(document: Any) -> list[tuple[bytes, CellValue]]:
+    """The names of the cells, without their type, and their values. Raises `CallerError`."""
+    stream = Stream(Members(), 0)
+    try:
+        _fill(stream, msgspec.convert(document, _Stream))
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        raise CallerError(f"the value is not a valid stream: {error}") from None
+    return [(change.name[1:], change.value) for change in stream.changes() if change.value is not None]
+
+
+def _fill(stream: Stream, given: _Stream) -> None:
+    last = 0
+    for text, fields in given.entries:
+        entry_id = _id(text)
+        if entry_id <= last or not fields or len(fields) % 2:
+            raise CallerError("a stream's entries have ascending ids above 0-0, and fields and values in turn")
+        stream.set_entry(entry_id, [_bytes(part) for part in fields])
+        last = entry_id
+    deleted_max = _id(given.max_deleted_id)
+    stream.set_head(Head(max(last, _id(given.last_id)), deleted_max, max(given.entries_added, len(given.entries))))
+    for group in given.groups:
+        name = _bytes(group.name)
+        stream.set_group(name, Group(_id(group.last_id), _stored(group.entries_read)))
+        for consumer in group.consumers:
+            stream.set_consumer(name, _bytes(consumer.name), Consumer(consumer.seen_ms, _stored(consumer.active_ms)))
+        for one in group.pending:
+            if stream.consumer(name, _bytes(one.consumer)) is None:
+                raise CallerError("the consumer of a pending entry is not among the consumers of its group")
+            stream.set_pending(name, _id(one.id), Pending(_bytes(one.consumer), one.delivered_ms, one.deliveries))
+
+
+def _known(number: int) -> int | None:
+    return None if number == UNKNOWN else number
+
+
+def _stored(number: int | None) -> int:
+    return UNKNOWN if number is None else number
+
+
+def _shown(entry_id: Id) -> str:
+    return id_text(entry_id).decode()
+
+
+def _id(text: str) -> Id:
+    return parse_id(_bytes(text))
+
+
+def _text(value: bytes) -> str:
+    return value.decode("utf-8", "surrogateescape")
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")

@@ -1,0 +1,89 @@
+"""Adding, deleting and trimming the entries of a stream."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate.core.errors import CallerError
+from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream
+
+_BLOCK: Final = 100
+"""An approximate trim removes multiples of this, as Redis does by default. So most appends remove nothing."""
+_NOT_GREATER: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
+
+
+class NewId(NamedTuple):
+    """The id that a client asks for. The stream chooses the parts that are None."""
+
+    ms: int | None = None
+    sequence: int | None = None
+
+
+class Trim(NamedTuple):
+    """Keep the last `length` entries, or else those from `first` on."""
+
+    length: int | None
+    first: Id
+    approximate: bool
+    limit: int
+    """How many entries an approximate trim may remove; 0: any number."""
+
+
+def add(stream: Stream, wanted: NewId, fields: list[bytes]) -> Id:
+    head = stream.head()
+    if head.last == ID_MAX:
+        raise CallerError("The stream has exhausted the last possible ID, unable to add more items")
+    if wanted.ms is None:
+        entry_id = max(stream.now_ms << 64, head.last + 1)
+    elif wanted.sequence is not None:
+        entry_id = wanted.ms << 64 | wanted.sequence
+    else:
+        entry_id = min(max(wanted.ms << 64, head.last + 1), wanted.ms << 64 | PART_MAX)
+    if entry_id <= head.last:
+        raise CallerError(_NOT_GREATER)
+    stream.set_entry(entry_id, fields)
+    stream.set_head(Head(entry_id, head.deleted_max, head.added + 1))
+    return entry_id
+
+
+def delete(stream: Stream, ids: Sequence[Id]) -> int:
+    found = [entry_id for entry_id in dict.fromkeys(ids) if stream.fields(entry_id) is not None]
+    for entry_id in found:
+        stream.set_entry(entry_id, None)
+    if found:
+        head = stream.head()
+        stream.set_head(head._replace(deleted_max=max(head.deleted_max, *found)))
+    return len(found)
+
+
+def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]:
+    """One step of a trim: how many entries it has removed, and whether more are to go.
+
+    `added`: the entry that the same command has added, which counts do not show yet.
+    """
+    new = [] if added is None else [added]
+    length = stream.length() + len(new)
+    if how.length is not None:
+        excess = max(0, length - how.length)
+    else:
+        excess = stream.length(how.first - 1) + sum([entry_id < how.first for entry_id in new])
+    if how.approximate:
+        excess = min(excess, how.limit or excess, STEP_ENTRIES_MAX)
+        excess -= 0 if excess == length else excess % _BLOCK
+    count = min(excess, STEP_ENTRIES_MAX)
+    for entry_id in [*stream.first_ids(count), *new][:count]:
+        stream.set_entry(entry_id, None)
+    return count, count < excess
+
+
+def set_last_id(stream: Stream, last: Id, added: int | None, deleted_max: Id) -> None:
+    """XSETID. A `deleted_max` of 0 keeps the present one."""
+    if not stream.exists:
+        raise CallerError("no such key")
+    head, length = stream.head(), stream.length()
+    if stream.length(last) < length:
+        raise CallerError("The ID specified in XSETID is smaller than the target stream top item")
+    if added is not None and added < length:
+        raise CallerError("The entries_added specified in XSETID is smaller than the target stream length")
+    stream.set_head(Head(last, deleted_max or head.deleted_max, head.added if added is None else added))

@@ -1,0 +1,238 @@
+"""Consumer groups: each entry goes to one consumer of a group, and is pending until it is acknowledged.
+
+Unless a function says otherwise, the caller has checked that the group exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorate.data.types.streams.stored import STEP_ENTRIES_MAX, UNKNOWN, Consumer, Entry, Group, Id, Pending, Stream
+
+_SEEN_STEP_MS: Final = 1_000
+"""A read of pending entries updates its consumer's time only this often, because that is a write."""
+_SCANNED_PER_CLAIM: Final = 10
+
+
+class Progress:
+    """Relates ids to the number of entries that a stream has ever got. Deleted entries can make that unknown."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._head = stream.head()
+        self._length = stream.length()
+        self.first = next(iter(stream.first_ids(1)), 0)
+
+    def lag(self, group: Group) -> int | None:
+        """How many entries the group has not read."""
+        if not self._head.added:
+            return 0
+        read = group.read if self._can_count(group.read, group.last) else self._added_until(group.last)
+        return None if read == UNKNOWN else self._head.added - read
+
+    def advanced(self, group: Group, entry_id: Id) -> Group:
+        """The group after it has read the next entry."""
+        counts = self._can_count(group.read, entry_id)
+        return Group(entry_id, group.read + 1 if counts else self._added_until(entry_id))
+
+    def _has_gap(self, since: Id) -> bool:
+        return self._length > 0 and self._head.deleted_max >= max(self.first, since, 1)
+
+    def _can_count(self, read: int, since: Id) -> bool:
+        return read != UNKNOWN and not self._has_gap(since)
+
+    def _added_until(self, entry_id: Id) -> int:
+        head = self._head
+        if not head.added or entry_id == head.last or (entry_id < head.last and not self._length):
+            return head.added
+        if entry_id > min(head.last, self.first) or self._has_gap(0):
+            return UNKNOWN
+        return head.added - self._length + (entry_id == self.first)
+
+
+class Delivery(NamedTuple):
+    """New entries that a consumer has got."""
+
+    entries: list[Entry]
+    before: Group
+    after: Group
+    pending: Pending | None
+    """The state of each; None: they need no acknowledgement."""
+
+
+class Claim(NamedTuple):
+    """How a consumer takes over pending entries."""
+
+    consumer: bytes
+    idle_ms_min: int
+    counts: bool = True
+    """It is another delivery."""
+    force: bool = False
+    idle_ms: int = 0
+    delivered_ms: int | None = None
+    """It takes the place of `idle_ms`."""
+    deliveries: int | None = None
+    last: Id = 0
+    """The group's last id rises to this."""
+
+
+def existing(stream: Stream, name: bytes) -> Group:
+    group = stream.group(name)
+    assert group is not None, "the caller has checked it"
+    return group
+
+
+def create(stream: Stream, name: bytes, group: Group) -> None:
+    """It creates the stream too."""
+    if not stream.exists:
+        stream.set_head(stream.head())
+    stream.set_group(name, group)
+
+
+def destroy(stream: Stream, name: bytes) -> tuple[int, bool]:
+    """One step: 1 if the group is gone now, and whether another step must follow. The group may be absent."""
+    if stream.group(name) is None:
+        return 0, False
+    if _drop_pending(stream, name, None)[1]:
+        return 0, True
+    consumers = stream.consumers(name, STEP_ENTRIES_MAX)
+    for consumer, _ in consumers:
+        stream.set_consumer(name, consumer, None)
+    if len(consumers) == STEP_ENTRIES_MAX:
+        return 0, True
+    stream.set_group(name, None)
+    return 1, False
+
+
+def create_consumer(stream: Stream, group: bytes, consumer: bytes) -> bool:
+    is_new = stream.consumer(group, consumer) is None
+    if is_new:
+        stream.set_consumer(group, consumer, Consumer(stream.now_ms))
+    return is_new
+
+
+def delete_consumer(stream: Stream, group: bytes, consumer: bytes) -> tuple[int, bool]:
+    """One step: how many pending entries it has dropped, and whether another step must follow."""
+    dropped, more = _drop_pending(stream, group, consumer)
+    if not more and stream.consumer(group, consumer) is not None:
+        stream.set_consumer(group, consumer, None)
+    return dropped, more
+
+
+def _drop_pending(stream: Stream, group: bytes, consumer: bytes | None) -> tuple[int, bool]:
+    found = list(islice(stream.each_pending(group, consumer), STEP_ENTRIES_MAX))
+    for entry_id, _ in found:
+        stream.set_pending(group, entry_id, None)
+    return len(found), len(found) == STEP_ENTRIES_MAX
+
+
+def _note_seen(stream: Stream, group: bytes, name: bytes) -> None:
+    consumer = stream.consumer(group, name)
+    if consumer is None or stream.now_ms - consumer.seen_ms >= _SEEN_STEP_MS:
+        stream.set_consumer(group, name, Consumer(stream.now_ms, UNKNOWN if consumer is None else consumer.active_ms))
+
+
+def _note_active(stream: Stream, group: bytes, name: bytes) -> None:
+    stream.set_consumer(group, name, Consumer(stream.now_ms, stream.now_ms))
+
+
+def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledged: bool) -> Delivery | None:
+    """Give a consumer up to `count` new entries. `acknowledged`: they do not become pending.
+
+    As in Redis 7.0, a read that finds nothing writes nothing, not even a new consumer.
+    """
+    before = after = existing(stream, name)
+    entries = stream.entries(before.last + 1, limit=min(count, STEP_ENTRIES_MAX))
+    if not entries:
+        return None
+    progress, pending = Progress(stream), None if acknowledged else Pending(consumer, stream.now_ms, 1)
+    for entry_id, _ in entries:
+        after = progress.advanced(after, entry_id)
+        if pending is not None:
+            stream.set_pending(name, entry_id, pending)
+    stream.set_group(name, after)
+    _note_active(stream, name, consumer)
+    return Delivery(entries, before, after, pending)
+
+
+def take_back(stream: Stream, name: bytes, delivery: Delivery) -> None:
+    """Undo `deliver`. If the group has moved on, or is absent, the entries stay as they are."""
+    ids = [entry_id for entry_id, _ in delivery.entries]
+    if stream.group(name) == delivery.after and all(stream.pending(name, one) == delivery.pending for one in ids):
+        stream.set_group(name, delivery.before)
+        for entry_id in ids:
+            stream.set_pending(name, entry_id, None)
+
+
+def redeliver(
+    stream: Stream, group: bytes, consumer: bytes, after: Id, count: int
+) -> list[tuple[Id, list[bytes] | None]]:
+    """A consumer's own pending entries. One that was deleted has no fields."""
+    found = []
+    own = stream.each_pending(group, consumer, after + 1)
+    for entry_id, pending in list(islice(own, min(count, STEP_ENTRIES_MAX))):
+        fields = stream.fields(entry_id)
+        if fields is not None:
+            stream.set_pending(group, entry_id, Pending(consumer, stream.now_ms, pending.deliveries + 1))
+        found.append((entry_id, fields))
+    _note_seen(stream, group, consumer)
+    return found
+
+
+def acknowledge(stream: Stream, group: bytes, ids: Sequence[Id]) -> int:
+    """The group may be absent."""
+    found = [entry_id for entry_id in dict.fromkeys(ids) if stream.pending(group, entry_id) is not None]
+    for entry_id in found:
+        stream.set_pending(group, entry_id, None)
+    return len(found)
+
+
+def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> list[Entry]:
+    group = existing(stream, name)
+    if how.last > group.last:
+        stream.set_group(name, group._replace(last=how.last))
+    claimed = [(entry_id, _claim_one(stream, name, how, entry_id)) for entry_id in ids]
+    return [(entry_id, fields) for entry_id, fields in claimed if fields is not None]
+
+
+def claim_idle(stream: Stream, group: bytes, how: Claim, first: Id, count: int) -> tuple[Id, list[Entry], list[Id]]:
+    """XAUTOCLAIM: where to continue (0: at the beginning), the claimed entries, and the ids of deleted ones."""
+    claimed: list[Entry] = []
+    deleted: list[Id] = []
+    count = min(count, STEP_ENTRIES_MAX)
+    for scanned, (entry_id, _) in enumerate(stream.each_pending(group, None, first)):
+        if scanned == _SCANNED_PER_CLAIM * count or len(claimed) + len(deleted) == count:
+            return entry_id, claimed, deleted
+        fields = _claim_one(stream, group, how, entry_id)
+        if fields is not None:
+            claimed.append((entry_id, fields))
+        elif stream.pending(group, entry_id) is None:
+            deleted.append(entry_id)
+    return 0, claimed, deleted
+
+
+def _claim_one(stream: Stream, group: bytes, how: Claim, entry_id: Id) -> list[bytes] | None:
+    """The entry's fields, if it is claimed. A deleted entry stops being pending."""
+    pending, fields, now_ms = stream.pending(group, entry_id), stream.fields(entry_id), stream.now_ms
+    if fields is None:
+        if pending is not None:
+            stream.set_pending(group, entry_id, None)
+        return None
+    if not (how.force if pending is None else idle_ms(stream, pending.delivered_ms) >= how.idle_ms_min):
+        return None
+    deliveries = (1 if pending is None else pending.deliveries) + how.counts
+    delivered_ms = now_ms - how.idle_ms if how.delivered_ms is None else how.delivered_ms
+    claimed = Pending(
+        how.consumer,
+        delivered_ms if 0 <= delivered_ms <= now_ms else now_ms,
+        min(deliveries if how.deliveries is None else how.deliveries, (1 << 63) - 1),
+    )
+    stream.set_pending(group, entry_id, claimed)
+    _note_active(stream, group, how.consumer)
+    return fields
+
+
+def idle_ms(stream: Stream, since_ms: int) -> int:
+    """Never negative, although another node's clock may be ahead."""
+    return max(0, stream.now_ms - since_ms)

@@ -1,0 +1,220 @@
+"""The cells of a stream. After the type's byte, the next one gives the role of a cell:
+
+    c  group, consumer       when the consumer was last seen, and when it last got entries
+    e  id                    an entry's fields and values
+    g  group                 the last id that the group has delivered, and how many entries it has read
+    h                        the head: last id, greatest deleted id, entries ever added. It keeps an empty stream alive
+    o  group, consumer, id   nothing: an index of a consumer's pending entries
+    p  group, id             a pending entry's consumer, and the time and number of its deliveries
+
+An id has 16 bytes, in big-endian order. A name that is followed by more has its length in front. Values are msgpack
+arrays. No count is stored: a count is the distance between two names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple, cast
+
+from msgspec import msgpack
+
+from quorate.core.cells import STREAM
+from quorate.core.changes import ASSIGN, REMOVE, Change
+from quorate.core.errors import CallerError
+from quorate.core.limits import CELLS_MAX
+from quorate.core.record_types import Cell
+from quorate.data.types.streams.members import Members
+
+Id = int
+"""Milliseconds in the upper 64 bits, and a sequence number in the lower."""
+PART_MAX: Final = (1 << 64) - 1
+ID_MAX: Final = (1 << 128) - 1
+UNKNOWN: Final = -1
+STEP_ENTRIES_MAX: Final = CELLS_MAX // 10
+"""How many entries one write delivers, claims or trims. Each takes up to three changes."""
+INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
+_ID_BYTES: Final = 16
+_CONSUMER, _ENTRY, _GROUP, _HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
+_CHUNK: Final = 256
+
+Entry = tuple[Id, list[bytes]]
+"""An id, and fields and values in turn."""
+
+
+class Head(NamedTuple):
+    last: Id = 0
+    deleted_max: Id = 0
+    added: int = 0
+
+
+class Group(NamedTuple):
+    last: Id
+    read: int
+    """How many entries the stream had got when it got `last`, or `UNKNOWN`."""
+
+
+class Consumer(NamedTuple):
+    seen_ms: int
+    active_ms: int = UNKNOWN
+
+
+class Pending(NamedTuple):
+    consumer: bytes
+    delivered_ms: int
+    deliveries: int
+
+
+def id_text(entry_id: Id) -> bytes:
+    return b"%d-%d" % (entry_id >> 64, entry_id & PART_MAX)
+
+
+def parse_id(text: bytes, sequence: int = 0) -> Id:
+    """`sequence` stands for a missing second part. Raises `CallerError`."""
+    parts = text.split(b"-", 1)
+    if len(text) > 127 or not all(part.isdigit() and int(part) <= PART_MAX for part in parts):
+        raise CallerError(INVALID_ID)
+    return int(parts[0]) << 64 | (int(parts[1]) if len(parts) > 1 else sequence)
+
+
+class Stream:
+    """Reads a stream, and collects changes. Reads of one cell see these changes; ranges and counts do not."""
+
+    def __init__(self, members: Members, now_ms: int) -> None:
+        self._members = members
+        self._changed: dict[bytes, bytes | None] = {}
+        self.now_ms = now_ms
+        self.exists = bool(members)
+
+    def changes(self) -> list[Change]:
+        """Assignments come first, so the key is never empty in between."""
+        assigned = [Change(ASSIGN, name, value) for name, value in self._changed.items() if value is not None]
+        return assigned + [Change(REMOVE, name) for name, value in self._changed.items() if value is None]
+
+    # The head and the entries.
+
+    def head(self) -> Head:
+        found = self._get(_HEAD)
+        return Head() if found is None else Head(_id(found[0]), _id(found[1]), found[2])
+
+    def set_head(self, head: Head) -> None:
+        self._set(_HEAD, (_packed(head.last), _packed(head.deleted_max), head.added))
+
+    def length(self, last: Id = ID_MAX) -> int:
+        """The number of entries up to this id."""
+        return self._count(_ENTRY, last)
+
+    def fields(self, entry_id: Id) -> list[bytes] | None:
+        return self._get(_ENTRY + _packed(entry_id))
+
+    def entries(self, first: Id = 0, last: Id = ID_MAX, limit: int = -1, reverse: bool = False) -> list[Entry]:
+        return [(_id(cell.name), _value(cell)) for cell in self._range(_ENTRY, first, last, limit, reverse)]
+
+    def first_ids(self, count: int) -> list[Id]:
+        return [_id(cell.name) for cell in self._range(_ENTRY, 0, ID_MAX, count)]
+
+    def set_entry(self, entry_id: Id, fields: list[bytes] | None) -> None:
+        self._set(_ENTRY + _packed(entry_id), fields)
+
+    # Groups and consumers.
+
+    def group(self, name: bytes) -> Group | None:
+        found = self._get(_GROUP + name)
+        return None if found is None else Group(_id(found[0]), found[1])
+
+    def groups(self) -> list[tuple[bytes, Group]]:
+        found = [(cell.name[len(_GROUP) :], _value(cell)) for cell in self._members.between(_GROUP, _HEAD)]
+        return [(name, Group(_id(value[0]), value[1])) for name, value in found]
+
+    def set_group(self, name: bytes, group: Group | None) -> None:
+        self._set(_GROUP + name, None if group is None else (_packed(group.last), group.read))
+
+    def consumer(self, group: bytes, name: bytes) -> Consumer | None:
+        found = self._get(_CONSUMER + _sized(group) + name)
+        return None if found is None else Consumer(found[0], found[1])
+
+    def consumers(self, group: bytes, limit: int = -1) -> list[tuple[bytes, Consumer]]:
+        prefix = _CONSUMER + _sized(group)
+        found = self._members.between(prefix, _after(prefix), limit)
+        return [(cell.name[len(prefix) :], Consumer(*_value(cell)[:2])) for cell in found]
+
+    def set_consumer(self, group: bytes, name: bytes, consumer: Consumer | None) -> None:
+        self._set(_CONSUMER + _sized(group) + name, consumer)
+
+    # Pending entries.
+
+    def pending(self, group: bytes, entry_id: Id) -> Pending | None:
+        found = self._get(_PENDING + _sized(group) + _packed(entry_id))
+        return None if found is None else Pending(*found[:3])
+
+    def pending_count(self, group: bytes, consumer: bytes | None = None) -> int:
+        return self._count(_pending_prefix(group, consumer), ID_MAX)
+
+    def last_pending(self, group: bytes) -> Id:
+        return _id(self._range(_pending_prefix(group, None), 0, ID_MAX, 1, True)[0].name)
+
+    def each_pending(
+        self, group: bytes, consumer: bytes | None = None, first: Id = 0, last: Id = ID_MAX
+    ) -> Iterator[tuple[Id, Pending]]:
+        """Of the group, or of one consumer. It reads only as far as the caller goes."""
+        prefix, limit = _pending_prefix(group, consumer), 8
+        while found := self._range(prefix, first, last, limit):
+            for cell in found:
+                entry_id = _id(cell.name)
+                pending = Pending(*_value(cell)[:3]) if consumer is None else self.pending(group, entry_id)
+                if pending is not None:
+                    yield entry_id, pending
+            first, limit = _id(found[-1].name) + 1, min(2 * limit, _CHUNK)
+
+    def set_pending(self, group: bytes, entry_id: Id, pending: Pending | None) -> None:
+        before, packed = self.pending(group, entry_id), _packed(entry_id)
+        if before is not None:
+            self._set(_pending_prefix(group, before.consumer) + packed, None)
+        if pending is not None:
+            self._set(_pending_prefix(group, pending.consumer) + packed, ())
+        self._set(_pending_prefix(group, None) + packed, pending)
+
+    # Cells.
+
+    def _get(self, name: bytes) -> list[Any] | None:
+        if name in self._changed:
+            value = self._changed[name]
+            return None if value is None else cast(list[Any], msgpack.decode(value))
+        found = self._members.named(name)
+        return _value(found[-1]) if found else None
+
+    def _set(self, name: bytes, value: Sequence[Any] | None) -> None:
+        self._changed[name] = None if value is None else msgpack.encode(value)
+
+    def _range(self, prefix: bytes, first: Id, last: Id, limit: int, reverse: bool = False) -> Sequence[Cell]:
+        if first > last or not limit:
+            return ()
+        return self._members.between(prefix + _packed(first), prefix + _packed(last) + b"\0", limit, reverse)
+
+    def _count(self, prefix: bytes, last: Id) -> int:
+        return 0 if last < 0 else self._members.index(prefix + _packed(last) + b"\0") - self._members.index(prefix)
+
+
+def _pending_prefix(group: bytes, consumer: bytes | None) -> bytes:
+    return _PENDING + _sized(group) if consumer is None else _OWNED + _sized(group) + _sized(consumer)
+
+
+def _sized(name: bytes) -> bytes:
+    return len(name).to_bytes(4, "big") + name
+
+
+def _after(prefix: bytes) -> bytes:
+    """The first name that follows all names with this prefix."""
+    kept = prefix.rstrip(b"\xff")
+    return kept[:-1] + bytes([kept[-1] + 1])
+
+
+def _packed(entry_id: Id) -> bytes:
+    return entry_id.to_bytes(_ID_BYTES, "big")
+
+
+def _id(name: bytes) -> Id:
+    return int.from_bytes(name[-_ID_BYTES:], "big")
+
+
+def _value(cell: Cell) -> list[Any]:
+    return cast(list[Any], msgpack.decode(cast(bytes, cell.value)))

@@ -1,0 +1,39 @@
+"""Long histories of a few streams, alone and in transactions, get the same replies from Quorate and from Redis 7."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.families.streams import but_for_times
+from tests.oracle.known import COMPARED, CONDITIONAL
+
+pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
+
+_LINES = [line for line in CONDITIONAL if " stream" in line.text and "NONSENSE" not in line.text]
+"""Redis refuses an unknown subcommand when it is queued, and Quorate when it runs."""
+BATCHES = 100
+
+
+def same_batch(redis: Any, quorate: Any) -> bool:
+    if not isinstance(redis, list) or not isinstance(quorate, list):
+        return bool(redis == quorate)
+    return len(redis) == len(quorate) and all(map(but_for_times, redis, quorate))
+
+
+@pytest.mark.parametrize("connect", ["none"], indirect=True)
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 30), marks=pytest.mark.slow)], ids=["few", "many"])
+def test_streams_reply_as_in_redis(connect: Connect, seeds: range) -> None:
+    compared = {**COMPARED, b"EXEC": same_batch}
+    for seed in seeds:
+        random, commands = Random(seed), list[list[bytes]]()
+        for _ in range(BATCHES):
+            batch = [random.choice(_LINES).draw(random) for _ in range(3)]
+            commands += [[b"MULTI"], *batch, [b"EXEC"]] if seed % 4 == 3 else batch
+        mismatch = first_mismatch(Episode([Step(one) for one in commands], 2 + seed % 2, 10), connect, compared)
+        if mismatch is not None:
+            shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, compared))
+            pytest.fail(f"seed {seed}: {shortest}", pytrace=False)
