@@ -150,7 +150,7 @@ class Logins:
     def renewed(self, login: Login) -> Login | None:
         """`login` by the present users; None if its user was deleted, or its password dropped."""
         name = login.account.name
-        return login if login.account is EVERYTHING else self._login(name, login.salt)
+        return login if login.account is EVERYTHING else self.login_with(name, login.salt)
 
     def rights_of(self, login: Login | None) -> Account:
         """The current rights of an earlier login: none if it is no longer valid."""
@@ -266,9 +266,9 @@ class Logins:
         found = self._right.get(digest)
         if found is None:
             return None
-        return DEFAULT if found[0] == DEFAULT_USER else self._login(*found)
+        return DEFAULT if found[0] == DEFAULT_USER else self.login_with(*found)
 
-    def _login(self, name: str, salt: bytes) -> Login | None:
+    def login_with(self, name: str, salt: bytes) -> Login | None:
         """The login of this user with the password of this salt, if both are still valid."""
         user = self.users.get(name)
         if user is None or all(known.salt != salt for known in user.passwords):

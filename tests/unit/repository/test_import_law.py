@@ -64,6 +64,7 @@ PURE_MODULES = frozenset(
             "itertools",
             "math",
             "operator",
+            "re",
             "shlex",
             "string",
             "struct",
@@ -77,7 +78,7 @@ PURE_MODULES = frozenset(
 """What the core may import besides itself."""
 NODE_MODULES = PURE_MODULES | {"logging"}
 """The node may say what it does; a log line changes nothing that it decides."""
-DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json", "re"}
+DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
 PURE_LAYERS = {"core": PURE_MODULES, "data": DATA_MODULES, "node": NODE_MODULES}
 
 UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})

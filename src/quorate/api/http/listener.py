@@ -23,7 +23,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from aiohttp import web
@@ -46,8 +46,12 @@ from quorate.core.errors import CallerError
 from quorate.core.local_control import LocalControl
 from quorate.core.ports import Cancellable, Clock, Scheduler
 from quorate.core.store import Store
+from quorate.core.tables import BUCKET_PREFIX
 from quorate.data.database import Database
 from quorate.data.rights import Need
+
+if TYPE_CHECKING:
+    from quorate.api.dynamodb.endpoint import Endpoint
 
 FAILURES_LOGGED_MAX = 10
 """Requests that failed and are logged, each second."""
@@ -103,6 +107,9 @@ class HttpListener(web.Server):
         self.metrics: Callable[[], tuple[str, bytes]] = lambda: ("text/plain; charset=utf-8", b"")
         """What /metrics answers: content type and text."""
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has gone.
+        self._dynamodb: Endpoint | None = None
+        self._ring_version = -1  # The latest that was searched for tables.
+        self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
         self._router = Router(routes)
         self._connections_max = connections_max
         self._scheduler = scheduler
@@ -172,6 +179,23 @@ class HttpListener(web.Server):
             self.store.count("http_sheds")
             raise overloaded("requests of other clients take up all memory for large values; retry later", 1000)
 
+    def release(self, call: Call) -> None:
+        self.held_bytes -= call.held_bytes
+        self.memory.hold(call.connection, 0)
+
+    def check_certificate(self, connection: HttpConnection) -> None:
+        if connection.transport is not None and lacks_certificate(connection.transport):
+            raise Problem("certificate-required", "connect with a certificate from a CA in tls_client_ca", close=True)
+
+    def welcome(self, connection: HttpConnection, login: Login) -> None:
+        """Note that a request of this connection has been let in."""
+        if connection in self._strangers:
+            del self._strangers[connection]
+            take_in_more(connection.transport)
+        if login != connection.login:  # Another user, another password, or the user has changed.
+            connection.login = login
+            self.logins.welcome(login, connection.address)
+
     def check_again(self, call: Call) -> None:
         """Raise a `Problem` if the user of `call` was deleted, or has lost the right to it, since it began."""
         login = self.logins.renewed(call.login)
@@ -236,6 +260,8 @@ class HttpListener(web.Server):
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         headers = request.headers
+        if request.method == "POST" and "X-Amz-Target" in headers and self._serves_data:
+            return await (self._dynamodb or self._load_dynamodb()).answer(connection, request, request_id)
         # As it was sent: the library's own idea of a path is decoded.
         path, _, query = request.raw_path.partition("?")
         compiled, segments, login = await self._find(connection, request, path)
@@ -255,8 +281,7 @@ class HttpListener(web.Server):
         try:
             return await (self._act(route, call) if need is Need.ACTION else route.handler(call))
         finally:
-            self.held_bytes -= call.held_bytes
-            self.memory.hold(connection, 0)
+            self.release(call)
 
     def _check_right(self, call: Call) -> None:
         try:
@@ -296,8 +321,7 @@ class HttpListener(web.Server):
     async def _let_in(self, connection: HttpConnection, request: web.BaseRequest) -> Login:
         """Whose request it is. Raises a `Problem` unless it has the right credentials, or needs none and names this
         node."""
-        if connection.transport is not None and lacks_certificate(connection.transport):
-            raise Problem("certificate-required", "connect with a certificate from a CA in tls_client_ca", close=True)
+        self.check_certificate(connection)
         logins, host = self.logins, request.headers.get("Host")
         given = credentials_in(request.headers.get("Authorization", ""), logins.users)
         outcome: Outcome = logins.initial or _MISSING
@@ -308,12 +332,7 @@ class HttpListener(web.Server):
             raise _refused(outcome)
         if logins.initial is not None or not host:
             self.guard.check_host(host)
-        if connection in self._strangers:
-            del self._strangers[connection]
-            take_in_more(connection.transport)
-        if outcome != connection.login:  # Another user, another password, or the user has changed.
-            connection.login = outcome
-            logins.welcome(outcome, connection.address)
+        self.welcome(connection, outcome)
         return outcome
 
     def _sweep(self) -> None:
@@ -322,6 +341,23 @@ class HttpListener(web.Server):
             if connection.overdue(now_ms):
                 connection.abort()
         self._timer = self._scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        if self._serves_data:
+            self._keep_up_tables()
+
+    def _keep_up_tables(self) -> None:
+        """Tables need upkeep even if no client asks this node."""
+        if self._dynamodb is not None:
+            self._dynamodb.keep_up()
+        elif self._ring_version != (version := self.store.ring().version):
+            self._ring_version = version
+            if any(name.startswith(BUCKET_PREFIX) for name in self.store.buckets()):
+                self._load_dynamodb()
+
+    def _load_dynamodb(self) -> Endpoint:
+        from quorate.api.dynamodb.endpoint import Endpoint  # noqa: PLC0415 - most nodes never need it
+
+        self._dynamodb = Endpoint(self)
+        return self._dynamodb
 
 
 def _refused(refusal: Refusal) -> Problem:

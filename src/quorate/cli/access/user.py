@@ -135,6 +135,22 @@ def password_command(
     )
 
 
+@user_command.command("access-key", epilog="\b\nExample:\n  export $(quorate user access-key shop)")
+@click.argument("name")
+@node_options
+def access_key_command(name: str, node: str, password: str | None, as_json: bool) -> None:
+    """Show the access key with which the user NAME signs requests to DynamoDB's API.
+
+    Each password has its own key, which is valid as long as the password. This shows the key of the newest one.
+    """
+    with Link(node, password) as link:
+        show_document(link.document("KV.USER", "ACCESSKEY", name), as_json, _print_access_key)
+
+
+def _print_access_key(document: dict[str, Any]) -> None:
+    click.echo(f"AWS_ACCESS_KEY_ID={document['access_key_id']}\nAWS_SECRET_ACCESS_KEY={document['secret_access_key']}")
+
+
 @user_command.command("delete", epilog="\b\nExample:\n  quorate user delete shop")
 @click.argument("name")
 @node_options

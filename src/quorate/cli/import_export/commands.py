@@ -18,6 +18,7 @@ from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export import dynamodb_rows
 from quorate.cli.import_export.export_format import marked
 from quorate.cli.import_export.exporter import Exporter
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
@@ -83,6 +84,7 @@ def import_command(
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and lifetimes. With
     --key, it contains JSON Lines or (by its name) CSV of another program, and each row becomes a JSON value.
+    An export of DynamoDB (DynamoDB JSON) is loaded into the table NAME if BUCKET is dynamodb.NAME.
 
     A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
     interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
@@ -93,11 +95,13 @@ def import_command(
     patience, began, length = Patience(patience_s), time.monotonic(), file.stat().st_size
 
     async def run(source: BinaryIO) -> Progress:
-        rows = open_rows(file, source, key_field)
+        rows = dynamodb_rows.open_items(source, name, key_field) or open_rows(file, source, key_field)
         if isinstance(rows, ExportRows):
             rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
+            if isinstance(rows, dynamodb_rows.TableRows):
+                await rows.find_table(access)
             wanted.cluster_id = access.cluster_id
             journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint_of_format_1(source))
             if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:

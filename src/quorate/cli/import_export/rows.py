@@ -109,7 +109,7 @@ class Rows(ABC):
             raise CallerError(f"the row has {self.bytes_max} bytes or more{question}")
 
 
-class _LineRows(Rows):
+class LineRows(Rows):
     """One row on each line that is not blank."""
 
     def __iter__(self) -> Iterator[Row | Rejected]:
@@ -126,7 +126,7 @@ class _LineRows(Rows):
         """The key and the values on a line. Raises `CallerError`."""
 
 
-class ExportRows(_LineRows):
+class ExportRows(LineRows):
     """What `quorate export` wrote."""
 
     bytes_max = EXPORT_ROW_BYTES_MAX
@@ -151,7 +151,7 @@ class ExportRows(_LineRows):
         return key, values
 
 
-class JsonRows(_LineRows):
+class JsonRows(LineRows):
     """JSON Lines."""
 
     def __init__(self, file: BinaryIO, key_field: str) -> None:

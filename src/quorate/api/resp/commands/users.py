@@ -2,6 +2,7 @@
 
     KV.USER SET name change [kind:salt:digest]     `change` is a `core.users.UserChange` as JSON
     KV.USER DELETE name
+    KV.USER ACCESSKEY name                         the key for DynamoDB's API, of the newest password
 
 Passwords come as hashes, made where they were typed or generated: no node sees one before its user logs in.
 """
@@ -14,6 +15,7 @@ import msgspec
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
+from quorate.core.access_keys import access_key
 from quorate.core.errors import CallerError
 from quorate.core.users import PasswordHash, UserChange, users_document
 
@@ -32,12 +34,22 @@ def kv_user(connection: RespConnection, arguments: list[bytes]) -> None:
     action, name = arguments[1].upper(), arguments[2].decode(errors="replace")
     if action == b"DELETE" and len(arguments) == 3:
         connection.store.delete_user(name, connection.pending_reply().tell)
+    elif action == b"ACCESSKEY" and len(arguments) == 3:
+        connection.reply(replies.json(_access_key(connection, name)))
     elif action == b"SET" and len(arguments) in (4, 5):
         change = _change(arguments[3])
         password = _hash(arguments[4]) if len(arguments) == 5 else None
         connection.store.set_user(name, change, password, connection.pending_reply().tell)
     else:
-        raise CallerError("KV.USER takes SET name change [kind:salt:digest], or DELETE name")
+        raise CallerError("KV.USER takes SET name change [kind:salt:digest], DELETE name, or ACCESSKEY name")
+
+
+def _access_key(connection: RespConnection, name: str) -> dict[str, str]:
+    user = connection.server.logins.users.get(name)
+    if user is None or not user.passwords:
+        raise CallerError(f"only users that `quorate user set` has added have access keys, and '{name}' is none")
+    key = access_key(user.passwords[-1])
+    return {"user": name, "access_key_id": key.id, "secret_access_key": key.secret}
 
 
 def _change(body: bytes) -> UserChange:

@@ -1,0 +1,46 @@
+"""What an operation gets, and how it is declared."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, NamedTuple
+
+from quorate.api.dynamodb.shapes import Shape
+from quorate.core.tables.table import Table
+from quorate.data.rights import Need
+from quorate.data.session import Session
+from quorate.data.tables.catalog import Catalog
+
+Document = dict[str, Any]
+
+ACCOUNT: Final = "000000000000"
+TEXT: Final = Shape(str)
+FLAG: Final = Shape(bool)
+POSITIVE: Final = Shape(int, 1)
+NAME: Final = Shape(str, 3, 255, is_name=True)
+TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
+ATTRIBUTES: Final = Shape(dict)
+"""An item, a key or a value. `core.tables.values` checks it."""
+
+
+class Call(NamedTuple):
+    session: Session
+    catalog: Catalog
+    region: str = "us-east-1"
+    """The one that the client has signed for. It only appears in ARNs."""
+    host: str = "localhost"
+
+    def readable(self, name: str) -> Coroutine[Any, Any, Table]:
+        return self.catalog.table(self.session, name, Need.READ)
+
+    def writable(self, name: str) -> Coroutine[Any, Any, Table]:
+        return self.catalog.table(self.session, name, Need.WRITE)
+
+    def arn(self, table: Table) -> str:
+        return f"arn:aws:dynamodb:{self.region}:{ACCOUNT}:table/{table.name}"
+
+
+class Operation(NamedTuple):
+    run: Callable[[Call, Document], Coroutine[Any, Any, Document]]
+    shape: Shape
+    is_audited: bool = False

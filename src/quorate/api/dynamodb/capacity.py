@@ -1,0 +1,90 @@
+"""The capacity that DynamoDB would bill for a request. Quorate reports it, and never throttles by it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from quorate.api.dynamodb.call import Document
+from quorate.api.dynamodb.shapes import one_of
+from quorate.core.item_keys import term_of
+from quorate.core.limits import KIB
+from quorate.core.tables.table import Index, Table
+from quorate.core.tables.values import Item, item_size
+from quorate.data.tables.writes import Write, Written
+
+CAPACITY: Final = {"ReturnConsumedCapacity": one_of("INDEXES", "TOTAL", "NONE")}
+METRICS: Final = {"ReturnItemCollectionMetrics": one_of("SIZE", "NONE")}
+_READ_UNIT_BYTES: Final = 4 * KIB
+_WRITE_UNIT_BYTES: Final = KIB
+
+
+class Meter:
+    """Adds up the units of one request. A transaction names its `kind`, and costs twice as much."""
+
+    def __init__(self, request: Document, kind: str = "") -> None:
+        self._detail = request.get("ReturnConsumedCapacity", "NONE")
+        self._kind = kind
+        self._units: dict[str, dict[tuple[str, str], float]] = {}
+        """Table → (kind of index, its name) → units. The table itself has empty strings."""
+        self.is_wanted = self._detail != "NONE"
+
+    def read(self, table: Table, size: int, consistent: bool, index: Index | None = None) -> None:
+        units = max(1, -(-size // _READ_UNIT_BYTES))
+        self._add(table, index, 2 * units if self._kind else units if consistent else units / 2)
+
+    def read_item(self, table: Table, item: Item | None, consistent: bool) -> None:
+        if self.is_wanted:
+            self.read(table, item_size(item), consistent)
+
+    def write(self, table: Table, written: Written) -> None:
+        if not self.is_wanted:
+            return
+        self._add(table, None, max(1, *map(_write_units, written)) * (2 if self._kind else 1))
+        for index in table.indexes:
+            old, new = [table.entry(item, index) for item in written]
+            if old != new:
+                attributes = index.schema.attributes
+                stays = old and new and term_of(old, attributes) == term_of(new, attributes)
+                self._add(table, index, (max if stays else sum)([_write_units(old), _write_units(new)]))
+
+    def _add(self, table: Table, index: Index | None, units: float) -> None:
+        part = ("", "") if index is None else ("Local" if index.local else "Global", index.name)
+        parts = self._units.setdefault(table.name, {("", ""): 0.0})
+        parts[part] = parts.get(part, 0.0) + units
+
+    def of_one(self) -> Document:
+        """The members of a reply about one table."""
+        return {"ConsumedCapacity": self.of_all()["ConsumedCapacity"][0]} if self.is_wanted else {}
+
+    def of_all(self) -> Document:
+        return {"ConsumedCapacity": [self._of_table(name) for name in self._units]} if self.is_wanted else {}
+
+    def _of_table(self, name: str) -> Document:
+        parts = self._units[name]
+        document: Document = {"TableName": name, **self._amount(sum(parts.values()))}
+        for (kind, index), units in parts.items() if self._detail == "INDEXES" else ():
+            if kind:
+                document.setdefault(f"{kind}SecondaryIndexes", {})[index] = self._amount(units)
+            else:
+                document["Table"] = self._amount(units)
+        return document
+
+    def _amount(self, units: float) -> Document:
+        return {"CapacityUnits": units, f"{self._kind}CapacityUnits": units}
+
+
+def _write_units(item: Item | None) -> int:
+    return -(-item_size(item) // _WRITE_UNIT_BYTES)
+
+
+def collection_metrics(request: Document, writes: Iterable[Write]) -> dict[str, list[Document]]:
+    """By table, for tables with a local index. Collections have no limit here, so the estimate is always the lowest."""
+    found: dict[str, list[Document]] = {}
+    for write in writes if request.get("ReturnItemCollectionMetrics") == "SIZE" else ():
+        if any(index.local for index in write.table.indexes):
+            name, of_table = write.table.schema.partition[0].name, found.setdefault(write.table.name, [])
+            metrics = {"ItemCollectionKey": {name: write.item[name]}, "SizeEstimateRangeGB": [0.0, 1.0]}
+            if metrics not in of_table:
+                of_table.append(metrics)
+    return found

@@ -1,0 +1,88 @@
+"""Reads the conditions, updates and projections of a request, given as expressions or in the legacy form."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate.api.dynamodb import legacy
+from quorate.api.dynamodb.call import ATTRIBUTES, TEXT, Document
+from quorate.api.dynamodb.shapes import map_of
+from quorate.core.tables.errors import invalid
+from quorate.data.tables.expressions.binding import Bindings
+from quorate.data.tables.expressions.syntax import Action, Node, Path
+from quorate.data.tables.key_ranges import KeyCondition, key_conditions
+
+NAMES: Final = {"ExpressionAttributeNames": map_of(TEXT)}
+PLACEHOLDERS: Final = {**NAMES, "ExpressionAttributeValues": ATTRIBUTES}
+PROJECTION: Final = {"ProjectionExpression": TEXT, "AttributesToGet": legacy.ATTRIBUTES_TO_GET, **NAMES}
+
+_EXPRESSIONS: Final = (
+    "ProjectionExpression",
+    "UpdateExpression",
+    "ConditionExpression",
+    "FilterExpression",
+    "KeyConditionExpression",
+)
+_LEGACY: Final = (
+    "AttributesToGet",
+    "AttributeUpdates",
+    "Expected",
+    "QueryFilter",
+    "ScanFilter",
+    "ConditionalOperator",
+    "KeyConditions",
+)
+_ALL: Final = frozenset((*_EXPRESSIONS, *_LEGACY, *PLACEHOLDERS))
+
+
+class Clauses(NamedTuple):
+    condition: Node | None = None
+    """Of a write; or the filter of a read."""
+    actions: Sequence[Action] = ()
+    projection: Sequence[Path] = ()
+    """Empty: all attributes."""
+    keys: dict[str, KeyCondition] | None = None
+
+
+_NONE: Final = Clauses()
+
+
+def clauses_of(request: Document, *with_values: str) -> Clauses:
+    """`with_values`: the expressions of this operation that can use values. Raises `TableError`."""
+    if _ALL.isdisjoint(request):
+        return _NONE
+    expressions = [name for name in _EXPRESSIONS if name in request]
+    # `KeyConditions` may stand beside the other expressions.
+    old = [name for name in _LEGACY if name in request and (name != "KeyConditions" or _EXPRESSIONS[-1] in request)]
+    if expressions and old:
+        both = f"Non-expression parameters: {{{', '.join(old)}}} Expression parameters: {{{', '.join(expressions)}}}"
+        raise invalid(f"Can not use both expression and non-expression parameters in the same request: {both}")
+    if "ExpressionAttributeNames" in request and not expressions:
+        raise invalid("ExpressionAttributeNames can only be specified when using expressions")
+    if "ExpressionAttributeValues" in request and not any(name in request for name in with_values):
+        absent = f"{' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
+        raise invalid(f"ExpressionAttributeValues can only be specified when using expressions: {absent}")
+    clauses = _of_expressions(request) if expressions else _of_legacy(request)
+    if "KeyConditions" in request:
+        return clauses._replace(keys=legacy.key_conditions_of(request["KeyConditions"]))
+    return clauses
+
+
+def _of_expressions(request: Document) -> Clauses:
+    bindings = Bindings(request.get("ExpressionAttributeNames"), request.get("ExpressionAttributeValues"))
+    actions = bindings.update(request["UpdateExpression"]) if "UpdateExpression" in request else ()
+    keys, condition, filtered = [
+        bindings.condition(name, request[name]) if name in request else None
+        for name in ("KeyConditionExpression", "ConditionExpression", "FilterExpression")
+    ]
+    projection = bindings.projection(request["ProjectionExpression"]) if "ProjectionExpression" in request else ()
+    bindings.check_all_used()
+    return Clauses(condition or filtered, actions, projection, None if keys is None else key_conditions(keys))
+
+
+def _of_legacy(request: Document) -> Clauses:
+    actions = legacy.actions_of(request.get("AttributeUpdates", {}))
+    parameter = next((name for name in ("QueryFilter", "ScanFilter") if name in request), "Expected")
+    projection = legacy.projection_of(request.get("AttributesToGet", []))
+    return Clauses(legacy.condition_of(request, parameter), actions, projection)

@@ -1,0 +1,89 @@
+"""The `TableDescription` in replies."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+from quorate.api.dynamodb.call import Call, Document
+from quorate.api.dynamodb.definitions import ON_DEMAND, THROUGHPUT, attribute_types
+from quorate.core.tables.table import Index, KeySchema, Stream, Table
+
+_ON_DEMAND_WARMTH = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
+"""What DynamoDB reports for a new table."""
+
+
+def key_schema(schema: KeySchema) -> list[Document]:
+    parts = (("HASH", schema.partition), ("RANGE", schema.sort))
+    return [{"AttributeName": name, "KeyType": kind} for kind, attributes in parts for name, _ in attributes]
+
+
+def stream_label(stream: Stream) -> str:
+    created = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=stream.created_ms)
+    return created.replace(tzinfo=None).isoformat(timespec="milliseconds")
+
+
+def stream_arn(call: Call, table: Table, stream: Stream) -> str:
+    return f"{call.arn(table)}/stream/{stream_label(stream)}"
+
+
+def describe(call: Call, table: Table, status: str = "") -> Document:
+    is_settled = call.session.now_ms() >= table.settles_ms
+    status = status or ("DELETING" if table.deleting else "ACTIVE" if is_settled else "UPDATING")
+    count, size = table.counts.get("", (0, 0))
+    found: Document = {
+        "TableName": table.name,
+        "TableArn": call.arn(table),
+        "TableId": table.id,
+        "TableStatus": status,
+        "CreationDateTime": table.created_ms / 1000,
+        "AttributeDefinitions": [
+            {"AttributeName": name, "AttributeType": kind} for name, kind in sorted(attribute_types(table).items())
+        ],
+        "KeySchema": key_schema(table.schema),
+        "ItemCount": count,
+        "TableSizeBytes": size,
+        "DeletionProtectionEnabled": table.protected,
+        **_throughput(table.settings),
+    }
+    if table.settings["BillingMode"] == ON_DEMAND:
+        found["BillingModeSummary"] = {
+            "BillingMode": ON_DEMAND,
+            "LastUpdateToPayPerRequestDateTime": table.created_ms / 1000,
+        }
+    if "TableClass" in table.settings:
+        found["TableClassSummary"] = {"TableClass": table.settings["TableClass"]}
+    for index in table.indexes:
+        described = describe_index(call, table, index, "ACTIVE" if status == "UPDATING" else status)
+        found.setdefault(f"{'Local' if index.local else 'Global'}SecondaryIndexes", []).append(described)
+    if table.stream is not None:
+        found["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": table.stream.view}
+    for latest in table.streams[-1:]:
+        found |= {"LatestStreamLabel": stream_label(latest), "LatestStreamArn": stream_arn(call, table, latest)}
+    return found
+
+
+def describe_index(call: Call, table: Table, index: Index, status: str) -> Document:
+    count, size = table.counts.get(index.name, (0, 0))
+    found = {
+        "IndexName": index.name,
+        "IndexArn": f"{call.arn(table)}/index/{index.name}",
+        "KeySchema": key_schema(index.schema),
+        "Projection": {
+            "ProjectionType": index.projection,
+            **({"NonKeyAttributes": index.included} if index.included else {}),
+        },
+        "ItemCount": count,
+        "IndexSizeBytes": size,
+    }
+    return found if index.local else {**found, "IndexStatus": status, **_throughput(index.settings)}
+
+
+def _throughput(settings: Document) -> Document:
+    provisioned = settings.get(THROUGHPUT, {"ReadCapacityUnits": 0, "WriteCapacityUnits": 0})
+    units = settings.get(THROUGHPUT, _ON_DEMAND_WARMTH)
+    warm = {"ReadUnitsPerSecond": units["ReadCapacityUnits"], "WriteUnitsPerSecond": units["WriteCapacityUnits"]}
+    found = {
+        THROUGHPUT: {**provisioned, "NumberOfDecreasesToday": 0},
+        "WarmThroughput": {**warm, **settings.get("WarmThroughput", {}), "Status": "ACTIVE"},
+    }
+    return found | {name: value for name, value in settings.items() if name == "OnDemandThroughput"}

@@ -1,0 +1,111 @@
+"""GetItem, PutItem, UpdateItem and DeleteItem. Batches and transactions check their items with the same functions."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate.api.dynamodb import legacy
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
+from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
+from quorate.api.dynamodb.shapes import one_of, structure
+from quorate.core.tables.errors import TableError, invalid, invalid_parameter
+from quorate.core.tables.table import check_size
+from quorate.core.tables.values import Item, checked_item
+from quorate.data.tables import writes
+from quorate.data.tables.expressions.evaluation import project
+from quorate.data.tables.expressions.updates import WRONG_TYPE
+from quorate.data.tables.storage import ITEMS, load
+from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
+
+
+def projected(item: Item, clauses: Clauses) -> Item:
+    return project(item, clauses.projection) if clauses.projection else item
+
+
+async def get_item(call: Call, request: Document) -> Document:
+    key, clauses = checked_item(request["Key"]), clauses_of(request)
+    table = await call.readable(request["TableName"])
+    table.check_key(key)
+    item = await load(call.session, table.key_of(key), ITEMS)
+    meter = Meter(request)
+    meter.read_item(table, item, request.get("ConsistentRead", False))
+    return meter.of_one() if item is None else {"Item": projected(item, clauses), **meter.of_one()}
+
+
+async def checked_write(call: Call, kind: int, request: Document) -> Write:
+    """Raises `TableError`."""
+    item = checked_item(request["Item" if kind == PUT else "Key"])
+    clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
+    if kind == PUT:
+        check_size(item)
+    table = await (call.readable if kind == CHECK else call.writable)(request["TableName"])
+    if kind == PUT:
+        table.check_item(item)
+    else:
+        table.check_key(item)
+    for action in clauses.actions:
+        if (name := action.path.parts[0]) in item:
+            raise invalid_parameter(f"Cannot update attribute {name}. This attribute is part of the key")
+    reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
+    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item)
+
+
+async def write_item(kind: int, call: Call, request: Document) -> Document:
+    wanted = request.get("ReturnValues", "NONE")
+    if kind != UPDATE and wanted not in ("NONE", "ALL_OLD"):
+        raise invalid("ReturnValues can only be ALL_OLD or NONE")
+    write, meter = await checked_write(call, kind, request), Meter(request)
+    try:
+        written = await writes.write_one(call.session, call.catalog, write, wanted != "NONE" or meter.is_wanted)
+    except TableError as error:
+        if "AttributeUpdates" in request and str(error) == WRONG_TYPE:
+            raise invalid("Type mismatch for attribute to update") from None
+        raise
+    meter.write(write.table, written)
+    reply = meter.of_one()
+    if attributes := _returned(wanted, write, written):
+        reply["Attributes"] = attributes
+    for (metrics,) in collection_metrics(request, [write]).values():
+        reply["ItemCollectionMetrics"] = metrics
+    return reply
+
+
+def _returned(wanted: str, write: Write, written: Written) -> Item | None:
+    item = written.old if wanted.endswith("OLD") else written.new
+    if wanted == "NONE" or item is None:
+        return None
+    if wanted.startswith("ALL"):
+        return item
+    return project(item, [one.path for one in write.actions if wanted == "UPDATED_OLD" or one.verb != "REMOVE"])
+
+
+CONDITION: Final = {
+    "TableName": TABLE_NAME,
+    "ConditionExpression": TEXT,
+    "ReturnValuesOnConditionCheckFailure": one_of("ALL_OLD", "NONE"),
+    **PLACEHOLDERS,
+}
+_WRITE: Final = {
+    **CAPACITY,
+    **CONDITION,
+    "ReturnValues": one_of("ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"),
+    **METRICS,
+    "Expected": legacy.EXPECTED,
+    "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
+}
+_UPDATE: Final = {"UpdateExpression": TEXT, "AttributeUpdates": legacy.ATTRIBUTE_UPDATES}
+OPERATIONS: Final = {
+    "GetItem": Operation(
+        get_item,
+        structure(
+            "TableName", "Key", **CAPACITY, TableName=TABLE_NAME, Key=ATTRIBUTES, ConsistentRead=FLAG, **PROJECTION
+        ),
+    ),
+    "PutItem": Operation(partial(write_item, PUT), structure("TableName", "Item", **_WRITE, Item=ATTRIBUTES)),
+    "DeleteItem": Operation(partial(write_item, DELETE_ITEM), structure("TableName", "Key", **_WRITE, Key=ATTRIBUTES)),
+    "UpdateItem": Operation(
+        partial(write_item, UPDATE), structure("TableName", "Key", **_WRITE, Key=ATTRIBUTES, **_UPDATE)
+    ),
+}

@@ -1,0 +1,128 @@
+"""Translates the parameters that came before expressions, such as `Expected`, into the trees of expressions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TEXT, Document
+from quorate.api.dynamodb.shapes import list_of, map_of, one_of, structure
+from quorate.core.tables.errors import invalid, invalid_parameter
+from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, checked, comparable, kind_of
+from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
+from quorate.data.tables.key_ranges import KeyCondition
+
+_OPERATORS: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
+    "IN": ("IN", SCALARS),
+    "NULL": ("attribute_not_exists", ()),
+    "BETWEEN": ("BETWEEN", SCALARS),
+    "LT": ("<", SCALARS),
+    "NOT_CONTAINS": ("contains", SCALARS + ("BOOL", "NULL")),  # noqa: RUF005
+    "EQ": ("=", TYPES),
+    "GT": (">", SCALARS),
+    "NOT_NULL": ("attribute_exists", ()),
+    "NE": ("<>", TYPES),
+    "LE": ("<=", SCALARS),
+    "BEGINS_WITH": ("begins_with", ("S", "B")),
+    "GE": (">=", SCALARS),
+    "CONTAINS": ("contains", SCALARS + ("BOOL", "NULL")),  # noqa: RUF005
+}
+"""Operator → that of expressions, and the types of values that it takes."""
+
+_COMPARISON: Final = {"AttributeValueList": list_of(ATTRIBUTES), "ComparisonOperator": one_of(*_OPERATORS)}
+CONDITIONS: Final = map_of(structure("ComparisonOperator", **_COMPARISON))
+EXPECTED: Final = map_of(structure(Value=ATTRIBUTES, Exists=FLAG, **_COMPARISON))
+CONDITIONAL_OPERATOR: Final = one_of("OR", "AND")
+ATTRIBUTE_UPDATES: Final = map_of(structure(Value=ATTRIBUTES, Action=one_of("ADD", "PUT", "DELETE")))
+ATTRIBUTES_TO_GET: Final = list_of(TEXT, 1)
+
+
+def condition_of(request: Document, parameter: str) -> Node | None:
+    """The condition in `Expected`, `QueryFilter` or `ScanFilter`."""
+    given: Mapping[str, Document] = request.get(parameter, {})
+    if "ConditionalOperator" in request and not given:
+        raise invalid("ConditionalOperator cannot be used without Filter or Expected")
+    conditions = []
+    for name, one in given.items():
+        operator, values = _comparison(_expectation(name, one) if parameter == "Expected" else one)
+        call = Call(_OPERATORS[operator][0], (Path((name,)), *map(Constant, values)))
+        conditions.append(Call("NOT", (call,)) if operator == "NOT_CONTAINS" else call)
+    return Call(request.get("ConditionalOperator", "AND"), tuple(conditions)) if conditions else None
+
+
+def key_conditions_of(given: Mapping[str, Document]) -> dict[str, KeyCondition]:
+    comparisons = {name: _comparison(one) for name, one in given.items()}
+    if not comparisons:
+        raise invalid("Conditions can be of length 1 or 2 only")
+    if any(operator in ("NE", "IN") or operator.endswith(("NULL", "CONTAINS")) for operator, _ in comparisons.values()):
+        raise invalid("Attempted conditional constraint is not an indexable operation")
+    return {name: KeyCondition(_OPERATORS[operator][0], values) for name, (operator, values) in comparisons.items()}
+
+
+def _expectation(name: str, given: Document) -> Document:
+    """An entry of `Expected`, as an operator with a list of values."""
+    operator, has_value, has_list = given.get("ComparisonOperator"), "Value" in given, "AttributeValueList" in given
+    problem = ""
+    if has_value and has_list:
+        problem = "Value and AttributeValueList cannot be used together"
+    elif operator and "Exists" in given:
+        problem = "Exists and ComparisonOperator cannot be used together"
+    elif operator and not (has_value or has_list or operator.endswith("NULL")):
+        problem = f"Value or AttributeValueList must be used with ComparisonOperator: {operator}"
+    elif not operator and has_list:
+        problem = "AttributeValueList can only be used with a ComparisonOperator"
+    elif not operator and given.get("Exists", True) and not has_value:
+        problem = f"Value must be provided when Exists is {'true' if 'Exists' in given else 'null'}"
+    elif not given.get("Exists", True) and has_value:
+        problem = "Value cannot be used when Exists is false"
+    if problem:
+        raise invalid_parameter(f"{problem} for Attribute: {name}")
+    values = [given["Value"]] if has_value else given.get("AttributeValueList", [])
+    return {"ComparisonOperator": operator or ("EQ" if has_value else "NULL"), "AttributeValueList": values}
+
+
+def _comparison(given: Document) -> tuple[str, list[Value]]:
+    operator, values = given["ComparisonOperator"], [checked(value) for value in given.get("AttributeValueList", ())]
+    count = {"NULL": 0, "NOT_NULL": 0, "BETWEEN": 2, "IN": max(1, len(values))}.get(operator, 1)
+    if len(values) != count:
+        raise invalid_parameter(f"Invalid number of argument(s) for the {operator} ComparisonOperator")
+    if len(set(map(kind_of, values))) > 1:
+        raise invalid_parameter("AttributeValues inside AttributeValueList must be of same type")
+    if values and (kind := kind_of(values[0])) not in _OPERATORS[operator][1]:
+        raise invalid_parameter(f"ComparisonOperator {operator} is not valid for {kind} AttributeValue type")
+    if operator == "BETWEEN" and comparable(values[0]) > comparable(values[1]):
+        raise invalid(
+            "The BETWEEN condition was provided a range where the lower bound is greater than the upper bound"
+        )
+    return operator, values
+
+
+def actions_of(given: Mapping[str, Document]) -> list[Action]:
+    """The actions in `AttributeUpdates`."""
+    actions = []
+    for name, update in given.items():
+        verb, path = update.get("Action", "PUT"), Path((name,))
+        if not name:
+            raise invalid_parameter("Empty attribute name")
+        if "Value" not in update:
+            if verb != "DELETE":
+                raise invalid_parameter("Only DELETE action is allowed when no attribute value is specified")
+            actions.append(Action("REMOVE", path))
+            continue
+        value = checked(update["Value"])
+        kind = kind_of(value)
+        if verb == "DELETE" and kind not in SETS:
+            raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")
+        if verb == "ADD" and kind not in (*SETS, "N", "L"):
+            raise invalid_parameter(f"ADD action is not supported for the type {kind}")
+        actions.append(Action("SET" if verb == "PUT" else verb, path, Constant(value)))
+    return actions
+
+
+def projection_of(names: list[str]) -> list[Path]:
+    paths: dict[str, Path] = {}
+    for name in names:
+        if name in paths:
+            raise invalid_parameter(f"Duplicate value in attribute name: {name}")
+        paths[name] = Path((name,))
+    return list(paths.values())

@@ -1,0 +1,194 @@
+"""Query and Scan."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.dynamodb import legacy
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.capacity import CAPACITY, Meter
+from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
+from quorate.api.dynamodb.items import projected
+from quorate.api.dynamodb.shapes import Shape, one_of, structure
+from quorate.core.store import OTHER_SEGMENT
+from quorate.core.tables import limits
+from quorate.core.tables.errors import TableError, invalid, invalid_parameter
+from quorate.core.tables.table import KEY_MISMATCH, Index, Table
+from quorate.core.tables.values import Item, checked_item
+from quorate.data.session import Failed
+from quorate.data.tables import reads
+from quorate.data.tables.expressions.evaluation import holds, paths_in
+from quorate.data.tables.indexes import IndexQuery, place_of
+from quorate.data.tables.key_ranges import KeyRange, range_of
+
+_BAD_START: Final = "The provided starting key is invalid"
+_SEGMENTS_MAX: Final = 1_000_000
+_TURN_ITEMS: Final = 500
+"""Items that are filtered in one turn of the event loop."""
+
+
+async def query(call: Call, request: Document) -> Document:
+    if "KeyConditions" not in request and "KeyConditionExpression" not in request:
+        raise invalid("Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.")
+    clauses, start = clauses_of(request, "FilterExpression", "KeyConditionExpression"), _start_of(request)
+    assert clauses.keys is not None, "one of the two parameters is there"
+    table, index = await _target(call, request, clauses, start)
+    schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
+    places = range_of(table, index, clauses.keys)
+    for path in paths_in(clauses.condition) if clauses.condition else ():
+        if (name := path.parts[0]) in dict(schema.attributes):
+            what = "QueryFilter" if "QueryFilter" in request else "Filter Expression"
+            raise invalid(f"{what} can only contain non-primary key attributes: Primary key attribute: {name}")
+    if start is not None:
+        places = _after(places, place_of(table, index, start), reverse)
+    if index is None:
+        source: reads.Source = reads.query(call.session, table, places, reverse)
+    else:
+        partition_key = clauses.keys[schema.partition[0].name].values[0]
+        source = IndexQuery(call.session, table, index, partition_key, places, reverse)
+    return await _page(call, request, clauses, source, table, index)
+
+
+def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
+    if not start.startswith(places.prefix):
+        raise invalid("The provided starting key is outside query boundaries based on provided conditions")
+    if not places.contains(start):
+        raise invalid("The provided starting key does not match the range key predicate")
+    return places.after(start, reverse)
+
+
+async def scan(call: Call, request: Document) -> Document:
+    clauses, start = clauses_of(request, "FilterExpression"), _start_of(request)
+    segment, total = _segment_of(request)
+    table, index = await _target(call, request, clauses, start)
+    try:
+        return await _page(
+            call, request, clauses, reads.scan(call.session, table, (segment, total), start), table, index
+        )
+    except Failed as error:
+        if error.failure.message != OTHER_SEGMENT:
+            raise
+        advice = f"Please use ExclusiveStartKey with correct Segment. TotalSegments: {total} Segment: {segment}"
+        raise invalid(f"{_BAD_START}: Invalid ExclusiveStartKey. {advice}") from None
+
+
+def _segment_of(request: Document) -> tuple[int, int]:
+    missing = "parameter is required but was not present in the request when"
+    if "Segment" in request and "TotalSegments" not in request:
+        raise invalid(f"The TotalSegments {missing} Segment parameter is present")
+    if "TotalSegments" in request and "Segment" not in request:
+        raise invalid(f"The Segment {missing} parameter TotalSegments is present")
+    segment, total = request.get("Segment", 0), request.get("TotalSegments", 1)
+    if segment >= total:
+        rule = "The Segment parameter is zero-based and must be less than parameter TotalSegments"
+        raise invalid(f"{rule}: Segment: {segment} is not less than TotalSegments: {total}")
+    return segment, total
+
+
+def _start_of(request: Document) -> Item | None:
+    try:
+        return checked_item(request["ExclusiveStartKey"]) if "ExclusiveStartKey" in request else None
+    except TableError as error:
+        raise TableError(error.kind, f"{_BAD_START}: {error}") from None
+
+
+async def _target(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
+    """The table and the index that a request reads, if the request fits them."""
+    _check_select(request, clauses)
+    table, index = await call.readable(request["TableName"]), None
+    if "IndexName" in request and (index := table.index(request["IndexName"])) is None:
+        raise invalid(f"The table does not have the specified index: {request['IndexName']}")
+    if index is not None and not index.local:
+        _check_global(request, clauses, table, index)
+    if start is not None:
+        attributes = dict(table.schema.attributes + (index.schema.attributes if index else ()))
+        if (index or clauses.keys) and attributes.keys() != start.keys():
+            raise invalid(_BAD_START)
+        if len(attributes) != len(start) or not all(start.get(name, {}).get(kind) for name, kind in attributes.items()):
+            raise invalid(f"{_BAD_START}: {KEY_MISMATCH}")
+        table.check_key(table.key_attributes(start))
+    return table, index
+
+
+def _check_select(request: Document, clauses: Clauses) -> None:
+    select = request.get("Select")
+    if select == "SPECIFIC_ATTRIBUTES" and not clauses.projection:
+        raise invalid(
+            "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
+        )
+    if clauses.projection and select not in (None, "SPECIFIC_ATTRIBUTES"):
+        parameter = "AttributesToGet" if "AttributesToGet" in request else "ProjectionExpression"
+        raise invalid(
+            f"Cannot specify the {parameter} when choosing to get {'only the Count' if select == 'COUNT' else select}"
+        )
+    if select == "ALL_PROJECTED_ATTRIBUTES" and "IndexName" not in request:
+        raise invalid("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
+
+
+def _check_global(request: Document, clauses: Clauses, table: Table, index: Index) -> None:
+    if request.get("ConsistentRead"):
+        raise invalid("Consistent reads are not supported on global secondary indexes")
+    if index.projection == "ALL":
+        return
+    if request.get("Select") == "ALL_ATTRIBUTES":
+        refusal = f"Select type ALL_ATTRIBUTES is not supported for global secondary index {index.name}"
+        raise invalid_parameter(f"{refusal} because its projection type is not ALL")
+    held = {*index.included, *dict(table.schema.attributes + index.schema.attributes)}
+    if lacking := [str(path.parts[0]) for path in clauses.projection if path.parts[0] not in held]:
+        raise invalid_parameter(f"Global secondary index {index.name} does not project [{', '.join(lacking)}]")
+
+
+async def _page(
+    call: Call, request: Document, clauses: Clauses, source: reads.Source, table: Table, index: Index | None
+) -> Document:
+    page = await reads.read_page(call.session, source, table, index, request.get("Limit", limits.PAGE_BYTES_MAX))
+    meter, consistent = Meter(request), request.get("ConsistentRead", False)
+    meter.read(table, page.size, consistent, index)
+    # A local index fetches from the table what it does not project.
+    fetches = index is not None and index.local and (request.get("Select") == "ALL_ATTRIBUTES" or clauses.projection)
+    items = []
+    for count, item in enumerate(page.items, start=1):
+        entry = (index and table.entry(item, index)) or item
+        if clauses.condition is None or holds(clauses.condition, item if index and index.local else entry):
+            items.append(projected(item if fetches else entry, clauses))
+            if fetches and not items[-1].keys() <= entry.keys():
+                meter.read_item(table, item, consistent)
+        if count % _TURN_ITEMS == 0:
+            await call.session.pause()
+    reply: Document = {"Count": len(items), "ScannedCount": len(page.items), **meter.of_one()}
+    if request.get("Select") != "COUNT":
+        reply["Items"] = items
+    if page.full:
+        reply["LastEvaluatedKey"] = table.key_attributes(page.items[-1], index)
+    return reply
+
+
+_READ: Final = {
+    "Select": one_of("SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"),
+    "IndexName": NAME,
+    **CAPACITY,
+    "TableName": TABLE_NAME,
+    "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
+    **PROJECTION,
+    **PLACEHOLDERS,
+    "Limit": POSITIVE,
+    "ConsistentRead": FLAG,
+    "ExclusiveStartKey": ATTRIBUTES,
+    "FilterExpression": TEXT,
+}
+_QUERY: Final = structure(
+    "TableName",
+    **_READ,
+    QueryFilter=legacy.CONDITIONS,
+    KeyConditions=legacy.CONDITIONS,
+    KeyConditionExpression=TEXT,
+    ScanIndexForward=FLAG,
+)
+_SCAN: Final = structure(
+    "TableName",
+    **_READ,
+    ScanFilter=legacy.CONDITIONS,
+    TotalSegments=Shape(int, 1, _SEGMENTS_MAX),
+    Segment=Shape(int, 0, _SEGMENTS_MAX - 1),
+)
+OPERATIONS: Final = {"Query": Operation(query, _QUERY), "Scan": Operation(scan, _SCAN)}

@@ -1,0 +1,119 @@
+"""Runs one operation, from the bytes of its request to the status and document of its reply. It knows no sockets."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.api.dynamodb import batches, items, queries, streams, tables, transactions
+from quorate.api.dynamodb.call import Call, Document, Operation
+from quorate.api.dynamodb.shapes import checked_request
+from quorate.core.errors import Forbidden
+from quorate.core.limits import MIB
+from quorate.core.store import Failure
+from quorate.core.tables.errors import TableError, invalid
+from quorate.core.tables.values import TOO_DEEP
+
+OPERATIONS: Final = {
+    **{
+        f"DynamoDB_20120810.{name}": operation
+        for module in (items, batches, queries, transactions, tables)
+        for name, operation in module.OPERATIONS.items()
+    },
+    **{f"DynamoDBStreams_20120810.{name}": operation for name, operation in streams.OPERATIONS.items()},
+}
+"""By the header `X-Amz-Target`."""
+ACCESS_DENIED: Final = "AccessDeniedException"
+
+_PARTIQL: Final = ("ExecuteStatement", "ExecuteTransaction")
+_NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
+"""These report a missing name in words of their own."""
+_SINGLE_BYTES_MAX: Final = 4 * MIB
+"""Of a request that has one item. It bounds the time that checking it takes."""
+_NAMESPACES: Final = {
+    "ValidationException": "com.amazon.coral.validate",
+    **dict.fromkeys(
+        (
+            ACCESS_DENIED,
+            "IncompleteSignatureException",
+            "InvalidSignatureException",
+            "MissingAuthenticationTokenException",
+            "SerializationException",
+            "UnknownOperationException",
+            "UnrecognizedClientException",
+        ),
+        "com.amazon.coral.service",
+    ),
+}
+_CAPITAL_MESSAGE: Final = (
+    "TransactionCanceledException",
+    "IdempotentParameterMismatchException",
+    "SerializationException",
+)
+_FAILURES: Final = {
+    "unknown": (500, "InternalServerError"),
+    "overloaded": (400, "ThrottlingException"),
+    "caller": (400, "ValidationException"),
+    "wrong type": (400, "ValidationException"),
+}
+
+
+class Reply(NamedTuple):
+    status: int
+    document: Document
+    error: str = ""
+    """Its type."""
+    table: str = ""
+    """For the audit log."""
+
+
+def error_reply(error: TableError, status: int = 400) -> Reply:
+    kind = f"{_NAMESPACES.get(error.kind, 'com.amazonaws.dynamodb.v20120810')}#{error.kind}"
+    message = "Message" if error.kind in _CAPITAL_MESSAGE else "message"
+    return Reply(status, {"__type": kind, message: str(error), **error.fields}, error.kind)
+
+
+async def respond(call: Call, target: str, body: bytes) -> Reply:
+    outcome = await call.session.outcome(_respond(call, target, body))
+    if isinstance(outcome, Failure):
+        status, kind = _FAILURES.get(outcome.kind, (503, "ServiceUnavailable"))
+        return error_reply(TableError(kind, outcome.message), status)
+    return outcome
+
+
+async def _respond(call: Call, target: str, body: bytes) -> Reply:
+    request: Document = {}
+    try:
+        operation = _operation(target)
+        request = checked_request(operation.shape, _decoded(target, body))
+        reply = Reply(200, await operation.run(call, request))
+    except TableError as error:
+        reply = error_reply(error)
+    except Forbidden as error:
+        reply = error_reply(TableError(ACCESS_DENIED, str(error)))
+    return Reply(reply.status, reply.document, reply.error, request.get("TableName", ""))
+
+
+def _operation(target: str) -> Operation:
+    operation = OPERATIONS.get(target)
+    if operation is None:
+        what = "PartiQL" if target.endswith(_PARTIQL) else f"the operation {target[:128]}"
+        raise TableError("UnknownOperationException", f"Quorate does not support {what}")
+    return operation
+
+
+def _decoded(target: str, body: bytes) -> Any:
+    if len(body) > _SINGLE_BYTES_MAX and not target.endswith(("BatchWriteItem", "TransactWriteItems")):
+        raise invalid("Item size has exceeded the maximum allowed size")
+    try:
+        given = msgspec.json.decode(body)
+    except RecursionError:
+        raise invalid(TOO_DEEP) from None
+    except ValueError as error:
+        raise TableError("SerializationException", str(error)) from None
+    if not isinstance(given, dict):
+        raise TableError("SerializationException", "The request is not a JSON object")
+    if given.get("TableName") is None and target.endswith(_NAMED_FIRST):
+        raise invalid("The parameter 'TableName' is required but was not present in the request")
+    return given

@@ -1,0 +1,121 @@
+"""Checks the JSON types and the simple constraints of a request, and reports them in DynamoDB's words.
+
+As in DynamoDB, unknown members are ignored, null means absent, and one error lists all violated constraints.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from quorate.core.tables.errors import invalid
+from quorate.core.tables.values import malformed
+
+_ERRORS_MAX: Final = 10
+_SHOWN_MAX: Final = 2_048
+_NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
+TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
+
+
+class Shape(msgspec.Struct, frozen=True):
+    kind: type
+    low: int | None = None
+    high: int | None = None
+    """Of a number, or of the length of anything else."""
+    choices: tuple[str, ...] = ()
+    is_name: bool = False
+    may_be_arn: bool = False
+    members: Mapping[str, Shape] | None = None
+    """Of a structure."""
+    required: tuple[str, ...] = ()
+    element: Shape | None = None
+    """Of a list or map. None: the operation checks the elements."""
+
+
+def structure(*required: str, **members: Shape) -> Shape:
+    return Shape(dict, members=members, required=required)
+
+
+def one_of(*choices: str) -> Shape:
+    return Shape(str, choices=choices)
+
+
+def list_of(element: Shape, low: int | None = None, high: int | None = None) -> Shape:
+    return Shape(list, low, high, element=element)
+
+
+def map_of(element: Shape) -> Shape:
+    return Shape(dict, element=element)
+
+
+def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
+    """The request without null and unknown members, and with names in place of table ARNs. Raises `TableError`."""
+    errors: list[str] = []
+    request: dict[str, Any] = _checked(shape, given, "", errors)
+    if errors:
+        raise violations(*errors[:_ERRORS_MAX])
+    return request
+
+
+def violations(*errors: str) -> Exception:
+    return invalid(f"{len(errors)} validation error{'s' * (len(errors) > 1)} detected: {'; '.join(errors)}")
+
+
+def violation(value: Any, place: str, rule: str) -> str:
+    quoted = "null" if value is None else f"'{shown(value)}'"
+    return f"Value {quoted} at '{place}' failed to satisfy constraint: Member must {rule}"
+
+
+def shown(value: Any) -> str:
+    return (value if isinstance(value, str) else msgspec.json.encode(value).decode())[:_SHOWN_MAX]
+
+
+def _checked(shape: Shape, value: Any, place: str, errors: list[str]) -> Any:
+    if value is None:
+        errors.append(violation(None, place, "not be null"))
+        return None
+    if type(value) is not shape.kind:
+        if type(value) not in (int, float) or shape.kind not in (int, float):
+            raise malformed(value, shape.kind)
+        value = int(value)
+    if shape.members is not None:
+        return _checked_members(shape, value, place and f"{place}.", errors)
+    if shape.may_be_arn and (arn := TABLE_ARN.fullmatch(value)):
+        value = arn[1]
+    if len(errors) < _ERRORS_MAX:
+        errors += [violation(value, place, rule) for rule in _broken_rules(shape, value)]
+    element = shape.element
+    if element is None or len(errors) >= _ERRORS_MAX:
+        return value
+    if shape.kind is list:
+        return [_checked(element, one, f"{place}.{at}.member", errors) for at, one in enumerate(value, start=1)]
+    return {key: _checked(element, one, f"{place}.{key}.member", errors) for key, one in value.items()}
+
+
+def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: list[str]) -> dict[str, Any]:
+    found = {}
+    for name, member in (shape.members or {}).items():
+        value = given.get(name)
+        if value is not None or name in shape.required:
+            found[name] = _checked(member, value, prefix + name[0].lower() + name[1:], errors)
+    return found
+
+
+def _broken_rules(shape: Shape, value: Any) -> list[str]:
+    if shape.choices:
+        return [] if value in shape.choices else [f"satisfy enum value set: [{', '.join(shape.choices)}]"]
+    if shape.may_be_arn and not value:
+        return ["have length greater than or equal to 1"]
+    rules = []
+    if shape.is_name and not _NAME.fullmatch(value):
+        rules.append(f"satisfy regular expression pattern: {_NAME.pattern}")
+    if shape.low is not None or shape.high is not None:
+        measure, amount = ("value", value) if shape.kind is int else ("length", len(value))
+        if shape.low is not None and amount < shape.low:
+            rules.append(f"have {measure} greater than or equal to {shape.low}")
+        if shape.high is not None and amount > shape.high:
+            rules.append(f"have {measure} less than or equal to {shape.high}")
+    return rules

@@ -1,0 +1,90 @@
+"""Verifies AWS Signature Version 4 in the header `Authorization`."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from quorate.core.tables.errors import TableError
+
+ALGORITHM: Final = "AWS4-HMAC-SHA256"
+SKEW_MS_MAX: Final = 15 * 60_000
+_AUTHORIZATION: Final = re.compile(
+    ALGORITHM + r" +Credential=([^/,]*)/([0-9]{8}/([^/,]{0,64})/[^/,]*/aws4_request) *, *"
+    r"SignedHeaders=([^, ]+) *, *Signature=([^, ]+) *"
+)
+_REGION: Final = re.compile(r"[A-Za-z0-9_.-]+")
+_MUST_BE_SIGNED: Final = ("host", "x-amz-target")
+_MISMATCH: Final = (
+    "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key "
+    "and signing method. Consult the service documentation for details."
+)
+
+
+class Signature(NamedTuple):
+    key_id: str
+    scope: str
+    region: str
+    signed_headers: str
+    digest: str
+
+
+def signature_in(authorization: str) -> Signature:
+    """Raises `TableError`."""
+    if not authorization:
+        raise TableError("MissingAuthenticationTokenException", "Request is missing Authentication Token")
+    match = _AUTHORIZATION.fullmatch(authorization) if authorization.isascii() else None
+    if match is None:
+        needed = "'Credential', 'SignedHeaders' and 'Signature' parameters"
+        raise TableError("IncompleteSignatureException", f"Authorization header requires {ALGORITHM} with {needed}.")
+    key_id, scope, region, signed_headers, digest = match.groups()
+    return Signature(key_id, scope, region if _REGION.fullmatch(region) else "us-east-1", signed_headers, digest)
+
+
+def verify(
+    signature: Signature, secret: str, path: str, header: Callable[[str], Sequence[str]], body: bytes, now_ms: int
+) -> None:
+    """Raise `TableError` unless the holder of `secret` has signed this POST recently. `header`: values by name."""
+    names, signed_at = signature.signed_headers.split(";"), "".join(header("x-amz-date"))
+    if not all(name in names for name in _MUST_BE_SIGNED):
+        raise _invalid("'Host' and 'X-Amz-Target' must be 'SignedHeaders' in the AWS Authorization.")
+    _check_time(signature, signed_at, now_ms)
+    headers = "".join([f"{name}:{','.join([' '.join(value.split()) for value in header(name)])}\n" for name in names])
+    request = f"POST\n{path}\n\n{headers}\n{signature.signed_headers}\n{hashlib.sha256(body).hexdigest()}"
+    request_digest = hashlib.sha256(request.encode("utf-8", "surrogateescape")).hexdigest()
+    text = f"{ALGORITHM}\n{signed_at}\n{signature.scope}\n{request_digest}"
+    if not hmac.compare_digest(
+        hmac.digest(_key(secret, signature.scope), text.encode(), "sha256").hex(), signature.digest
+    ):
+        raise _invalid(_MISMATCH)
+
+
+def _check_time(signature: Signature, signed_at: str, now_ms: int) -> None:
+    try:
+        signed_ms = 1000 * datetime.fromisoformat(signed_at.encode("ascii").decode()).astimezone(UTC).timestamp()
+    except (ValueError, OverflowError):
+        message = "Authorization header requires existence of a 'X-Amz-Date' header in ISO-8601 basic format."
+        raise TableError("IncompleteSignatureException", message) from None
+    day, _, service, _ = signature.scope.split("/")
+    if day != signed_at[:8] or service != "dynamodb":
+        raise _invalid("Credential should be scoped to the date of the request, and to correct service: 'dynamodb'.")
+    if abs(signed_ms - now_ms) > SKEW_MS_MAX:
+        verdict = "expired" if signed_ms < now_ms else "not yet current"
+        raise _invalid(f"Signature {verdict}: {signed_at} is more than 15 min. from the time of the node")
+
+
+@lru_cache(maxsize=1_024)
+def _key(secret: str, scope: str) -> bytes:
+    key = f"AWS4{secret}".encode()
+    for part in scope.split("/"):
+        key = hmac.digest(key, part.encode(), "sha256")
+    return key
+
+
+def _invalid(message: str) -> TableError:
+    return TableError("InvalidSignatureException", message)

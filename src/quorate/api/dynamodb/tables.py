@@ -1,0 +1,260 @@
+"""The operations on tables: their definitions, tags and time to live, and the describe calls that tools make."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.api.dynamodb import definitions
+from quorate.api.dynamodb.call import FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.descriptions import describe, describe_index
+from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, one_of, structure
+from quorate.core.tables.errors import TableError, invalid, not_found, unsupported
+from quorate.core.tables.table import Table
+
+_LISTED_MAX: Final = 100
+_ENDPOINT_MINUTES: Final = 1_440
+_QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
+"""DynamoDB's defaults, in capacity units."""
+
+
+async def create_table(call: Call, request: Document) -> Document:
+    table = definitions.new_table(request, str(uuid.uuid4()), call.session.now_ms())
+    await call.catalog.create(call.session, table)
+    return {"TableDescription": describe(call, table, "CREATING")}
+
+
+async def describe_table(call: Call, request: Document) -> Document:
+    return {"Table": describe(call, await call.catalog.describe(call.session, request["TableName"]))}
+
+
+async def update_table(call: Call, request: Document) -> Document:
+    if not any(value != [] for name, value in request.items() if name not in ("TableName", "AttributeDefinitions")):
+        raise invalid(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or "
+            "SSESpecification or ReplicaUpdates is required"
+        )
+    before: list[Table] = []
+
+    def change(table: Table) -> Table:
+        if table.deleting:
+            raise TableError(
+                "ResourceInUseException",
+                f"Attempt to change a resource which is still in use: Table is being deleted: {table.name}",
+            )
+        before[:] = [table]
+        return definitions.changed_table(table, request, call.session.now_ms())
+
+    table = await call.catalog.change(call.session, request["TableName"], change)
+    only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
+    description = describe(call, table, "" if only_protects else "UPDATING")
+    for described in description.get("GlobalSecondaryIndexes", ()):
+        if before[0].index(described["IndexName"]) is None:
+            described |= {"IndexStatus": "CREATING", "Backfilling": False}
+    for index in before[0].indexes:
+        if table.index(index.name) is None:
+            description.setdefault("GlobalSecondaryIndexes", []).append(describe_index(call, table, index, "DELETING"))
+    return {"TableDescription": description}
+
+
+async def list_tables(call: Call, request: Document) -> Document:
+    after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_MAX)
+    names = [table.name for table in await call.catalog.all(call.session) if table.name > after]
+    return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
+
+
+async def _tagged(call: Call, request: Document) -> Table:
+    arn = request["ResourceArn"]
+    match = TABLE_ARN.fullmatch(arn)
+    if match is None:
+        raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
+    table = await call.catalog.find(call.session, match[1])
+    if table is None:
+        raise not_found(f"ResourcArn: {arn} not found")  # DynamoDB's spelling.
+    return table
+
+
+async def tag_resource(call: Call, request: Document) -> Document:
+    name = (await _tagged(call, request)).name
+    if not request["Tags"]:
+        raise invalid("Atleast one Tag needs to be provided as Input.")
+    await call.catalog.change(call.session, name, lambda table: definitions.with_tags(table, request["Tags"]))
+    return {}
+
+
+async def untag_resource(call: Call, request: Document) -> Document:
+    name, removed = (await _tagged(call, request)).name, set(request["TagKeys"])
+    if not removed:
+        raise invalid("Atleast one Tag Key needs to be provided as Input.")
+
+    def change(table: Table) -> Table:
+        return replace(table, tags={key: value for key, value in table.tags.items() if key not in removed})
+
+    await call.catalog.change(call.session, name, change)
+    return {}
+
+
+async def list_tags_of_resource(call: Call, request: Document) -> Document:
+    return {"Tags": [{"Key": key, "Value": value} for key, value in (await _tagged(call, request)).tags.items()]}
+
+
+async def update_time_to_live(call: Call, request: Document) -> Document:
+    specification = request["TimeToLiveSpecification"]
+    enabled, attribute = specification["Enabled"], specification["AttributeName"]
+
+    def change(table: Table) -> Table:
+        if table.ttl_attribute not in ("", attribute):
+            raise invalid(
+                f"TimeToLive is active on a different AttributeName: current AttributeName is {table.ttl_attribute}"
+            )
+        if enabled == bool(table.ttl_attribute):
+            raise invalid(f"TimeToLive is already {'enabled' if enabled else 'disabled'}")
+        return replace(table, ttl_attribute=attribute if enabled else "")
+
+    await call.catalog.change(call.session, request["TableName"], change)
+    return {"TimeToLiveSpecification": specification}
+
+
+async def describe_time_to_live(call: Call, request: Document) -> Document:
+    attribute = (await call.catalog.describe(call.session, request["TableName"])).ttl_attribute
+    enabled = {"TimeToLiveStatus": "ENABLED", "AttributeName": attribute}
+    return {"TimeToLiveDescription": enabled if attribute else {"TimeToLiveStatus": "DISABLED"}}
+
+
+async def continuous_backups(call: Call, request: Document) -> Document:
+    if await call.catalog.find(call.session, request["TableName"]) is None:
+        raise TableError("TableNotFoundException", f"Table not found: {request['TableName']}")
+    if request.get("PointInTimeRecoverySpecification", {}).get("PointInTimeRecoveryEnabled"):
+        raise unsupported("point-in-time recovery. Use `quorate backup`")
+    recovery = {"PointInTimeRecoveryDescription": {"PointInTimeRecoveryStatus": "DISABLED"}}
+    return {"ContinuousBackupsDescription": {"ContinuousBackupsStatus": "ENABLED", **recovery}}
+
+
+async def describe_kinesis_streaming_destination(call: Call, request: Document) -> Document:
+    table = await call.catalog.describe(call.session, request["TableName"])
+    return {"TableName": table.name, "KinesisDataStreamDestinations": []}
+
+
+async def describe_contributor_insights(call: Call, request: Document) -> Document:
+    table = await call.catalog.describe(call.session, request["TableName"])
+    if "IndexName" in request and table.index(request["IndexName"]) is None:
+        raise not_found(f"Index: {request['IndexName']} not found for table: {table.name}")
+    return {**request, "ContributorInsightsStatus": "DISABLED"}
+
+
+async def get_resource_policy(call: Call, request: Document) -> Document:
+    await _tagged(call, request)
+    raise TableError(
+        "PolicyNotFoundException",
+        f"Resource-based policy not found for the provided ResourceArn: {request['ResourceArn']}",
+    )
+
+
+async def describe_limits(call: Call, request: Document) -> Document:
+    return {f"{scope}Max{kind}CapacityUnits": units for scope, units in _QUOTAS.items() for kind in ("Read", "Write")}
+
+
+async def describe_endpoints(call: Call, request: Document) -> Document:
+    return {"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": _ENDPOINT_MINUTES}]}
+
+
+def _nothing_listed(member: str) -> Operation:
+    """A listing of something that cannot be created here."""
+
+    async def run(call: Call, request: Document) -> Document:
+        return {member: []}
+
+    return Operation(run, structure())
+
+
+_ATTRIBUTE: Final = Shape(str, 1, 255)
+_NUMBER: Final = Shape(int, high=2**63 - 1)
+_KEY_ELEMENT: Final = structure("AttributeName", "KeyType", AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE"))
+_THROUGHPUTS: Final = {
+    "ProvisionedThroughput": structure(
+        "WriteCapacityUnits", "ReadCapacityUnits", WriteCapacityUnits=POSITIVE, ReadCapacityUnits=POSITIVE
+    ),
+    "OnDemandThroughput": structure(MaxReadRequestUnits=_NUMBER, MaxWriteRequestUnits=_NUMBER),
+    "WarmThroughput": structure(ReadUnitsPerSecond=_NUMBER, WriteUnitsPerSecond=_NUMBER),
+}
+_PROJECTION: Final = structure(
+    ProjectionType=one_of("ALL", "INCLUDE", "KEYS_ONLY"), NonKeyAttributes=list_of(_ATTRIBUTE, 1, 20)
+)
+_INDEX: Final = ("IndexName", "KeySchema", "Projection")
+_LOCAL_INDEX: Final = structure(*_INDEX, IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 2), Projection=_PROJECTION)
+_GLOBAL_INDEX: Final = structure(
+    *_INDEX, IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 8), Projection=_PROJECTION, **_THROUGHPUTS
+)
+_INDEX_UPDATE: Final = structure(
+    Update=structure("IndexName", IndexName=NAME, **_THROUGHPUTS),
+    Create=_GLOBAL_INDEX,
+    Delete=structure("IndexName", IndexName=NAME),
+)
+_TAG_KEY: Final = Shape(str, 1, 128)
+_TAGS: Final = list_of(structure("Key", "Value", Key=_TAG_KEY, Value=Shape(str, 0, 256)))
+_VIEWS: Final = one_of("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
+_DEFINITION: Final = {
+    "AttributeDefinitions": list_of(
+        structure("AttributeName", "AttributeType", AttributeName=_ATTRIBUTE, AttributeType=one_of("B", "N", "S"))
+    ),
+    "TableName": TABLE_NAME,
+    "BillingMode": one_of("PROVISIONED", "PAY_PER_REQUEST"),
+    **_THROUGHPUTS,
+    "StreamSpecification": structure("StreamEnabled", StreamEnabled=FLAG, StreamViewType=_VIEWS),
+    "SSESpecification": structure(Enabled=FLAG, SSEType=one_of("AES256", "KMS")),
+    "TableClass": one_of("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
+    "DeletionProtectionEnabled": FLAG,
+    **{name: Shape(list) if name.endswith("s") else TEXT for name in definitions.UNSUPPORTED},
+}
+_CREATE: Final = structure(
+    "TableName",
+    "AttributeDefinitions",
+    "KeySchema",
+    **_DEFINITION | {"TableName": NAME},
+    KeySchema=list_of(_KEY_ELEMENT, 1, 2),
+    LocalSecondaryIndexes=list_of(_LOCAL_INDEX),
+    GlobalSecondaryIndexes=list_of(_GLOBAL_INDEX),
+    Tags=_TAGS,
+)
+_UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))
+_NAMED: Final = structure("TableName", TableName=TABLE_NAME)
+_ARN: Final = {"ResourceArn": Shape(str, 1, 1_283)}
+_TIME_TO_LIVE: Final = structure(
+    "TableName",
+    "TimeToLiveSpecification",
+    TableName=TABLE_NAME,
+    TimeToLiveSpecification=structure("Enabled", "AttributeName", Enabled=FLAG, AttributeName=_ATTRIBUTE),
+)
+_BACKUPS: Final = structure(
+    "TableName",
+    "PointInTimeRecoverySpecification",
+    TableName=TABLE_NAME,
+    PointInTimeRecoverySpecification=structure("PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG),
+)
+OPERATIONS: Final = {
+    "CreateTable": Operation(create_table, _CREATE, is_audited=True),
+    "UpdateTable": Operation(update_table, _UPDATE, is_audited=True),
+    "DescribeTable": Operation(describe_table, _NAMED),
+    "ListTables": Operation(list_tables, structure(Limit=Shape(int, 1, _LISTED_MAX), ExclusiveStartTableName=NAME)),
+    "TagResource": Operation(tag_resource, structure("ResourceArn", "Tags", **_ARN, Tags=_TAGS)),
+    "UntagResource": Operation(untag_resource, structure("ResourceArn", "TagKeys", **_ARN, TagKeys=list_of(_TAG_KEY))),
+    "ListTagsOfResource": Operation(list_tags_of_resource, structure("ResourceArn", **_ARN)),
+    "UpdateTimeToLive": Operation(update_time_to_live, _TIME_TO_LIVE, is_audited=True),
+    "DescribeTimeToLive": Operation(describe_time_to_live, _NAMED),
+    "DescribeContinuousBackups": Operation(continuous_backups, _NAMED),
+    "UpdateContinuousBackups": Operation(continuous_backups, _BACKUPS),
+    "DescribeKinesisStreamingDestination": Operation(describe_kinesis_streaming_destination, _NAMED),
+    "DescribeContributorInsights": Operation(
+        describe_contributor_insights, structure("TableName", TableName=TABLE_NAME, IndexName=NAME)
+    ),
+    "GetResourcePolicy": Operation(get_resource_policy, structure("ResourceArn", **_ARN)),
+    "DescribeLimits": Operation(describe_limits, structure()),
+    "DescribeEndpoints": Operation(describe_endpoints, structure()),
+    "ListBackups": _nothing_listed("BackupSummaries"),
+    "ListExports": _nothing_listed("ExportSummaries"),
+    "ListImports": _nothing_listed("ImportSummaryList"),
+    "ListGlobalTables": _nothing_listed("GlobalTables"),
+    "ListContributorInsights": _nothing_listed("ContributorInsightsSummaries"),
+}

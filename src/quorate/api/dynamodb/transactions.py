@@ -1,0 +1,139 @@
+"""TransactWriteItems and TransactGetItems."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+import msgspec
+
+from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
+from quorate.api.dynamodb.clauses import NAMES, clauses_of
+from quorate.api.dynamodb.items import CONDITION, checked_write, projected
+from quorate.api.dynamodb.shapes import Shape, list_of, structure
+from quorate.core.tables import limits
+from quorate.core.tables.errors import Mismatch, invalid
+from quorate.core.tables.table import Table
+from quorate.core.tables.values import Item, checked_item, item_size, value_size
+from quorate.data.keys import Key
+from quorate.data.tables import reads, writes
+from quorate.data.tables.expressions.syntax import Constant
+from quorate.data.tables.writes import Cancelled, Token, Write
+
+T = TypeVar("T")
+
+_KINDS: Final = {
+    "ConditionCheck": writes.CHECK,
+    "Put": writes.PUT,
+    "Delete": writes.DELETE_ITEM,
+    "Update": writes.UPDATE,
+}
+_TOO_LARGE: Final = "Transaction request cannot be larger than 4 MB"
+
+
+async def transact_write_items(call: Call, request: Document) -> Document:
+    checked = _without_mismatches([await _checked_entry(call, entry) for entry in request["TransactItems"]])
+    _check_distinct([write.key for write in checked])
+    if sum(map(_size_of, checked)) > limits.TRANSACTION_BYTES_MAX:
+        raise invalid(_TOO_LARGE)
+    results = await writes.write_all(call.session, call.catalog, checked, _token_of(call, request))
+    meter = Meter(request, "Read" if results is None else "Write")
+    for at, write in enumerate(checked):
+        if results is None:
+            meter.read_item(write.table, write.item, consistent=True)
+        else:
+            meter.write(write.table, results[at])
+    metrics = collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
+    return meter.of_all() | ({"ItemCollectionMetrics": metrics} if metrics else {})
+
+
+async def _checked_entry(call: Call, entry: Document) -> Write | Mismatch:
+    if len(entry) != 1:
+        raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
+    await call.session.pause()  # Checking a large item takes a while.
+    ((member, request),) = entry.items()
+    try:
+        return await checked_write(call, _KINDS[member], request)
+    except Mismatch as error:
+        return error
+
+
+def _size_of(write: Write) -> int:
+    values = [action.operand.value for action in write.actions if isinstance(action.operand, Constant)]
+    return item_size(write.item) + sum(map(value_size, values))
+
+
+def _token_of(call: Call, request: Document) -> Token | None:
+    if "ClientRequestToken" not in request:
+        return None
+    digest = hashlib.sha256(msgspec.json.encode(request["TransactItems"], order="sorted")).hexdigest()
+    return Token(f"{call.session.account.name}/{request['ClientRequestToken']}".encode(), digest)
+
+
+def _without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
+    valid = [result for result in results if not isinstance(result, Mismatch)]
+    if len(valid) < len(results):
+        raise Cancelled([result if isinstance(result, Mismatch) else None for result in results])
+    return valid
+
+
+def _check_distinct(keys: Sequence[Key]) -> None:
+    if len(set(keys)) < len(keys):
+        raise invalid("Transaction request cannot include multiple operations on one item")
+
+
+async def transact_get_items(call: Call, request: Document) -> Document:
+    gets = [entry["Get"] for entry in request["TransactItems"]]
+    clauses = [clauses_of(get) for get in gets]
+    checked = _without_mismatches([await _checked_get(call, get) for get in gets])
+    keys = [table.key_of(key) for table, key in checked]
+    _check_distinct(keys)
+    items = await reads.snapshot(call.session, keys)
+    if sum(map(item_size, items)) > limits.TRANSACTION_BYTES_MAX:
+        raise invalid(_TOO_LARGE)
+    meter = Meter(request, "Read")
+    for (table, _), item in zip(checked, items, strict=True):
+        meter.read_item(table, item, consistent=True)
+    shown = [item and projected(item, one) for item, one in zip(items, clauses, strict=True)]
+    return {"Responses": [{"Item": item} if item else {} for item in shown], **meter.of_all()}
+
+
+async def _checked_get(call: Call, get: Document) -> tuple[Table, Item] | Mismatch:
+    key = checked_item(get["Key"])
+    table = await call.readable(get["TableName"])
+    try:
+        table.check_key(key)
+    except Mismatch as error:
+        return error
+    return table, key
+
+
+_WRITE: Final = structure(
+    ConditionCheck=structure("TableName", "Key", "ConditionExpression", Key=ATTRIBUTES, **CONDITION),
+    Put=structure("TableName", "Item", Item=ATTRIBUTES, **CONDITION),
+    Delete=structure("TableName", "Key", Key=ATTRIBUTES, **CONDITION),
+    Update=structure("TableName", "Key", "UpdateExpression", Key=ATTRIBUTES, UpdateExpression=TEXT, **CONDITION),
+)
+_GET: Final = structure("TableName", "Key", TableName=TABLE_NAME, Key=ATTRIBUTES, ProjectionExpression=TEXT, **NAMES)
+OPERATIONS: Final = {
+    "TransactWriteItems": Operation(
+        transact_write_items,
+        structure(
+            "TransactItems",
+            TransactItems=list_of(_WRITE, 1, limits.TRANSACTION_ITEMS_MAX),
+            ClientRequestToken=Shape(str, 1, 36),
+            **CAPACITY,
+            **METRICS,
+        ),
+    ),
+    "TransactGetItems": Operation(
+        transact_get_items,
+        structure(
+            "TransactItems",
+            TransactItems=list_of(structure("Get", Get=_GET), 1, limits.TRANSACTION_ITEMS_MAX),
+            **CAPACITY,
+        ),
+    ),
+}

@@ -1,0 +1,103 @@
+"""Rows of a file that DynamoDB has exported in its format "DynamoDB JSON": one `{"Item": {…}}` on each line.
+
+In the bucket of a table, each row becomes an item. In any other bucket, it becomes plain JSON, without the types.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Any, BinaryIO, Final
+
+import msgspec
+
+from quorate.cli.connections.bulk_client import ClusterAccess
+from quorate.cli.import_export.export_format import JSON_TYPE, Value
+from quorate.cli.import_export.rows import ROW_BYTES_MAX, LineRows, Rows
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import check_key
+from quorate.core.tables import BUCKET_PREFIX
+from quorate.core.tables.table import DESCRIPTION_KEY, Table, check_size
+from quorate.core.tables.values import SCALARS, SETS, Item, checked_item, kind_of
+
+
+class _Line(msgspec.Struct, forbid_unknown_fields=True):
+    item: dict[str, Any] = msgspec.field(name="Item")
+
+
+_decode: Final = msgspec.json.Decoder(_Line).decode
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def open_items(file: BinaryIO, bucket: bytes, key_field: str | None) -> Rows | None:
+    """A reader for `file`. None: its first line is no item. Raises `CallerError`."""
+    file.seek(0)
+    try:
+        _item_on(file.readline(ROW_BYTES_MAX))
+    except CallerError:
+        return None
+    if bucket.startswith(BUCKET_PREFIX):
+        return TableRows(file, bucket)
+    if key_field is None:
+        raise CallerError(
+            "this is an export of DynamoDB. To load a table, import it into the bucket dynamodb.NAME. To store plain "
+            "JSON, name the attribute that contains the keys: --key FIELD"
+        )
+    return PlainRows(file, key_field)
+
+
+def _item_on(line: bytes) -> Item:
+    try:
+        return checked_item(_decode(line).item)
+    except (ValueError, RecursionError) as error:
+        raise CallerError(f"the row is no item of DynamoDB: {error}") from None
+
+
+class TableRows(LineRows):
+    """Items of a table. Call `find_table` before reading them."""
+
+    def __init__(self, file: BinaryIO, bucket: bytes) -> None:
+        super().__init__(file)
+        self._bucket = bucket
+        self._table: Table
+
+    async def find_table(self, access: ClusterAccess) -> None:
+        """Raises `CallerError` unless the bucket has a table that can be loaded."""
+        found = await access.bucket(self._bucket).get(DESCRIPTION_KEY)
+        name = self._bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
+        if not found:
+            raise CallerError(f"there is no table '{name}'. Create it first, such as with `aws dynamodb create-table`")
+        self._table = msgspec.json.decode(found.siblings[-1].data, type=Table)
+        if self._table.stream is not None:
+            raise CallerError(f"the stream of '{name}' would lack the imported items. Enable it after the import")
+
+    def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
+        item = _item_on(text)
+        check_size(item)
+        self._table.check_item(item)
+        return self._table.key_of(item)[1], [Value(_encode(item), JSON_TYPE, 0)]
+
+
+class PlainRows(LineRows):
+    """Sets become arrays, and binaries stay in Base64."""
+
+    def __init__(self, file: BinaryIO, key_field: str) -> None:
+        super().__init__(file)
+        self._key_field = key_field
+
+    def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
+        item = _item_on(text)
+        value = item.get(self._key_field)
+        if value is None or kind_of(value) not in SCALARS:
+            raise CallerError(f"the item has no string, number or binary in '{self._key_field}'")
+        key = value[kind_of(value)].encode()
+        check_key(key)
+        return key, [Value(_encode(_plain({"M": item})), JSON_TYPE)]
+
+
+def _plain(value: dict[str, Any]) -> Any:
+    ((kind, content),) = value.items()
+    if kind == "M":
+        return {name: _plain(one) for name, one in content.items()}
+    if kind == "L" or kind in SETS:
+        return [_plain(one if kind == "L" else {kind[0]: one}) for one in content]
+    return Decimal(content) if kind == "N" else None if kind == "NULL" else content

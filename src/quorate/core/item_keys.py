@@ -1,0 +1,54 @@
+"""The byte strings that order the items of a DynamoDB table, and the entries of its indexes.
+
+An item is stored as DynamoDB's JSON, such as `{"id": {"S": "a"}}`, with numbers in plain decimal notation. Bytes
+compare as DynamoDB compares values: strings by UTF-8, binaries as unsigned bytes, numbers by value.
+
+This is a stored format.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64
+from collections.abc import Iterable, Mapping
+from decimal import Decimal
+from typing import Any, Final
+
+EXPONENT_MIN: Final = -130
+EXPONENT_MAX: Final = 125
+PART_END: Final = b"\x00\x01"
+"""Ends each part of a term. It sorts before any continuation of the part."""
+_COMPLEMENT: Final = bytes.maketrans(b"0123456789", b"9876543210")
+
+
+def ordered(kind: str, text: str) -> bytes:
+    """The bytes of a valid value of the type `S`, `N` or `B`."""
+    if kind == "S":
+        return text.encode()
+    if kind == "B":
+        return a2b_base64(text)
+    digits = text.replace(".", "").lstrip("-").strip("0").encode()
+    if not digits:
+        return b"\x02"
+    exponent = Decimal(text).adjusted() - EXPONENT_MIN
+    if text[0] == "-":
+        return bytes([1, 255 - exponent]) + digits.translate(_COMPLEMENT) + b"~"
+    return bytes([3, exponent]) + digits
+
+
+def escaped(part: bytes) -> bytes:
+    """`part` without `PART_END` in it, in the same order."""
+    return part.replace(b"\x00", b"\x00\xff")
+
+
+def term_of(item: Mapping[str, Any], attributes: Iterable[tuple[str, str]]) -> bytes | None:
+    """The place of an item in an index on these (name, type) pairs. None: the item is not in the index.
+
+    No term is a prefix of another one, so a term followed by the item's key sorts by term first.
+    """
+    term = b""
+    for name, kind in attributes:
+        text = item.get(name, {}).get(kind)
+        if not text:
+            return None
+        term += escaped(ordered(kind, text)) + PART_END
+    return term

@@ -1,0 +1,50 @@
+"""DynamoDB's limits, from its API reference, and the bounds of this implementation."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.limits import KIB, MIB
+
+ITEM_BYTES_MAX: Final = 400 * KIB
+PARTITION_KEY_BYTES_MAX: Final = 2 * KIB
+SORT_KEY_BYTES_MAX: Final = KIB
+ATTRIBUTE_NAME_BYTES_MAX: Final = 64 * KIB - 1
+NESTING_MAX: Final = 32
+DIGITS_MAX: Final = 38
+EXPRESSION_BYTES_MAX: Final = 4 * KIB
+PLACEHOLDER_BYTES_MAX: Final = 255
+OPERATORS_MAX: Final = 300
+IN_OPERANDS_MAX: Final = 100
+PAGE_BYTES_MAX: Final = MIB
+REQUEST_BYTES_MAX: Final = 16 * MIB
+BATCH_GETS_MAX: Final = 100
+BATCH_WRITES_MAX: Final = 25
+BATCH_REPLY_BYTES_MAX: Final = 16 * MIB
+TRANSACTION_ITEMS_MAX: Final = 100
+TRANSACTION_BYTES_MAX: Final = 4 * MIB
+TOKEN_LIFETIME_MS: Final = 10 * 60_000
+LOCAL_INDEXES_MAX: Final = 5
+GLOBAL_INDEXES_MAX: Final = 20
+PROJECTED_ATTRIBUTES_MAX: Final = 100
+TAGS_MAX: Final = 50
+STREAM_RETENTION_MS: Final = 24 * 3_600_000
+ITERATOR_LIFETIME_MS: Final = 15 * 60_000
+RECORDS_MAX: Final = 1_000
+COUNT_INTERVAL_MS: Final = 6 * 3_600_000
+"""How often the items of a table are counted."""
+EXPIRED_MS_MAX: Final = 5 * 365 * 86_400_000
+"""An item whose time to live is longer ago is kept: the number is probably no Unix time."""
+
+PARENTHESES_MAX: Final = 200
+"""Levels of an expression. It keeps the parser within Python's recursion limit."""
+DESCRIPTION_LEASE_MS: Final = 1_000
+"""How long a node uses a table's description before it reads it again."""
+SETTLING_MS: Final = 2 * DESCRIPTION_LEASE_MS
+"""After this time, all nodes use a changed description."""
+LISTED_ITEMS_MAX: Final = 250
+"""Items that are decoded in one turn of the event loop."""
+STREAM_PAGE_BYTES: Final = 16 * KIB
+STREAMS_MAX: Final = 16
+"""Of one table, including those that were disabled in the last 24 hours."""
+SHARDS_MAX: Final = 16

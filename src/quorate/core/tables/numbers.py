@@ -1,0 +1,55 @@
+"""DynamoDB's numbers: decimals of 38 digits. They are kept as plain text, so equal numbers are equal strings."""
+
+from __future__ import annotations
+
+import re
+from decimal import Context, Decimal
+from typing import Final
+
+from quorate.core.item_keys import EXPONENT_MAX, EXPONENT_MIN
+from quorate.core.tables.errors import invalid
+from quorate.core.tables.limits import DIGITS_MAX
+
+_NUMBER: Final = re.compile(r"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?)0*?([0-9]{1,10}))?")
+_PLAIN_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,37}")
+_EXACT: Final = Context(prec=EXPONENT_MAX - EXPONENT_MIN + 2 * DIGITS_MAX)
+"""Holds the sum of any two numbers."""
+
+
+def canonical(text: str) -> str:
+    """The plain form of a number. Raises `TableError`."""
+    if _PLAIN_INTEGER.fullmatch(text):
+        return text
+    match = _NUMBER.fullmatch(text)
+    if match is None or not (match[2] or match[3]):
+        raise invalid("The parameter cannot be converted to a numeric value" + (text and f": {text[:256]}"))
+    sign, whole, fraction, exponent_sign, exponent_digits = match.groups("")
+    significant = (whole + fraction).lstrip("0")
+    digits = significant.rstrip("0")
+    if not digits:
+        return "0"
+    leading = int(exponent_sign + (exponent_digits or "0")) - len(fraction) + len(significant) - 1
+    if leading > EXPONENT_MAX:
+        raise invalid("Number overflow. Attempting to store a number with magnitude larger than supported range")
+    if leading < EXPONENT_MIN:
+        raise invalid("Number underflow. Attempting to store a number with magnitude smaller than supported range")
+    if len(digits) > DIGITS_MAX:
+        raise invalid(f"Attempting to store more than {DIGITS_MAX} significant digits in a Number")
+    return format(Decimal(f"{sign}{digits}E{leading - len(digits) + 1}"), "f")
+
+
+def add(one: str, other: str) -> str:
+    """Raises `TableError` if the exact sum is no valid number."""
+    return canonical(str(_EXACT.add(Decimal(one), Decimal(other))))
+
+
+def subtract(one: str, other: str) -> str:
+    return canonical(str(_EXACT.subtract(Decimal(one), Decimal(other))))
+
+
+def size_of_number(text: str) -> int:
+    """One byte for each pair of digits, counted from the decimal point, one for the exponent, and one for a minus."""
+    whole, _, fraction = text.lstrip("-").partition(".")
+    paired = "0" * (len(whole) % 2) + whole + fraction
+    first, end = len(paired) - len(paired.lstrip("0")), len(paired.rstrip("0"))
+    return 1 + (text[0] == "-") + ((end + 1) // 2 - first // 2 if end else 0)

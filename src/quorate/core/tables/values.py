@@ -1,0 +1,167 @@
+"""Attribute values, in the form that DynamoDB sends them: `{"S": "text"}`, `{"L": [{"N": "1"}]}`.
+
+Values are checked once, when they arrive, and made canonical: numbers in plain notation, sets sorted. So equal values
+are equal in Python, and a stored item can be sent as it is. Values are never changed in place.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable
+from typing import Any, Final
+
+from quorate.core.item_keys import ordered
+from quorate.core.tables.errors import TableError, invalid, invalid_parameter
+from quorate.core.tables.limits import ATTRIBUTE_NAME_BYTES_MAX, NESTING_MAX
+from quorate.core.tables.numbers import canonical, size_of_number
+
+Value = dict[str, Any]
+Item = dict[str, Value]
+
+SCALARS: Final = ("S", "N", "B")
+SETS: Final = ("SS", "NS", "BS")
+_JSON_TYPES: Final = {
+    **dict.fromkeys(SCALARS, str),
+    **dict.fromkeys(SETS, list),
+    **{"L": list, "M": dict, "BOOL": bool, "NULL": bool},  # noqa: PIE800
+}
+TYPES: Final = tuple(_JSON_TYPES)
+TOO_DEEP: Final = "Nesting Levels have exceeded supported limits"
+_EMPTY_SETS: Final = {
+    "SS": "An string set  may not be empty",
+    "NS": "An number set  may not be empty",
+    "BS": "Binary sets should not be empty",
+}
+_ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
+SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
+
+
+def kind_of(value: Value) -> str:
+    return next(iter(value))
+
+
+def malformed(found: object, expected: type) -> TableError:
+    """The error for a member of a request that has the wrong JSON type."""
+    if isinstance(found, dict):
+        message = "Start of structure or map found where not expected"
+    elif isinstance(found, list):
+        message = "Start of list found where not expected"
+    elif expected in (dict, list):
+        message = "Unexpected field type"
+    else:
+        token = {str: "STRING", int: "NUMBER", float: "DECIMAL"}.get(type(found)) or str(found).upper()
+        message = f"{token}_VALUE cannot be converted to { {str: 'String', bool: 'Boolean'}.get(expected, 'Integer') }"
+    return TableError("SerializationException", message)
+
+
+def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
+    """The canonical form of an item or map from a request. Raises `TableError`."""
+    for name in given:
+        if not name:
+            raise invalid_parameter("Empty attribute name")
+        if 4 * len(name) > ATTRIBUTE_NAME_BYTES_MAX and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
+            raise invalid_parameter(
+                f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes"
+            )
+    return {name: checked(value, depth) for name, value in given.items()}
+
+
+def checked(given: Any, depth: int = 1) -> Value:
+    """The canonical form of a value from a request. Raises `TableError`."""
+    kind, content = _only_member(given)
+    if type(content) is not _JSON_TYPES[kind]:
+        raise malformed(content, _JSON_TYPES[kind])
+    if depth > NESTING_MAX:
+        raise invalid(TOO_DEEP)
+    if kind in SCALARS:
+        return {kind: _scalar(kind, content)}
+    if kind == "M":
+        return {kind: checked_item(content, depth + 1)}
+    if kind == "L":
+        return {kind: [checked(element, depth + 1) for element in content]}
+    if kind in SETS:
+        return _checked_set(kind, content)
+    if kind == "NULL" and not content:
+        raise invalid_parameter("Null attribute value types must have the value of true")
+    return {kind: content}
+
+
+def _only_member(given: Any) -> tuple[str, Any]:
+    if given is not None and type(given) is not dict:
+        raise malformed(given, dict)
+    members = [member for member in (given or {}).items() if member[0] in _JSON_TYPES and member[1] is not None]
+    if not members:
+        raise invalid(f"Supplied AttributeValue is empty, {_ONE_TYPE}")
+    if len(members) > 1:
+        raise invalid(SEVERAL_TYPES)
+    return members[0]
+
+
+def _scalar(kind: str, text: str) -> str:
+    if kind == "S":
+        return text
+    if kind == "N":
+        return canonical(text)
+    if len(text) % 4:
+        message = f"Base64 encoded length is expected a multiple of 4 bytes but found: {len(text)}"
+        raise TableError("SerializationException", message)
+    try:
+        return b2a_base64(a2b_base64(text, strict_mode=True), newline=False).decode()
+    except ValueError:
+        raise TableError("SerializationException", "Invalid Base64 character") from None
+
+
+def _checked_set(kind: str, given: list[Any]) -> Value:
+    if not given:
+        raise invalid_parameter(_EMPTY_SETS[kind])
+    for member in given:
+        if type(member) is not str:
+            raise malformed(member, str)
+    value = set_of(kind, [_scalar(kind[0], member) for member in given])
+    if len(value[kind]) == len(given):
+        return value
+    if kind == "NS":
+        raise invalid("Input collection contains duplicates")
+    of_type = "of type BS" if kind == "BS" else ""
+    raise invalid_parameter(f"Input collection [{', '.join(given)[:1024]}]{of_type} contains duplicates.")
+
+
+def set_of(kind: str, members: Iterable[str]) -> Value:
+    return {kind: sorted(set(members), key=lambda member: ordered(kind[0], member))}
+
+
+def comparable(value: Value) -> bytes:
+    """Bytes that sort like a string, number or binary."""
+    ((kind, text),) = value.items()
+    return ordered(kind, text)
+
+
+def depth_of(value: Value) -> int:
+    children = value["M"].values() if "M" in value else value.get("L", ())
+    return 1 + max(map(depth_of, children), default=0)
+
+
+def text_size(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode())
+
+
+def item_size(item: Item | None) -> int:
+    """The size in bytes by which DynamoDB limits and bills."""
+    return sum([text_size(name) + value_size(value) for name, value in item.items()]) if item else 0
+
+
+def value_size(value: Value) -> int:
+    ((kind, content),) = value.items()
+    if kind in SCALARS:
+        return _scalar_size(kind, content)
+    if kind == "M":
+        return 3 + len(content) + item_size(content)
+    if kind == "L":
+        return 3 + len(content) + sum(map(value_size, content))
+    return sum([_scalar_size(kind[0], member) for member in content]) if kind in SETS else 1
+
+
+def _scalar_size(kind: str, text: str) -> int:
+    if kind == "S":
+        return text_size(text)
+    return size_of_number(text) if kind == "N" else len(text) // 4 * 3 - text[-2:].count("=")

@@ -1,0 +1,160 @@
+"""Creates, finds, changes and deletes tables.
+
+Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one version of the ring.
+Deleting a table changes the ring, and no node caches that a table is absent. So creating and deleting hold at every
+node when they return.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.core import steps
+from quorate.core.store import Admin, Failure, Store
+from quorate.core.tables import BUCKET_PREFIX, limits
+from quorate.core.tables.errors import TableError, invalid, not_found
+from quorate.core.tables.table import DESCRIPTION_KEY, Table, bucket_of
+from quorate.data.failures import NOT_SERVING
+from quorate.data.fan_out import for_each
+from quorate.data.rights import Need, require
+from quorate.data.session import Failed, Session
+from quorate.data.tables.storage import load, store, transact
+
+TOKEN_BUCKET: Final = b"dynamodb"
+"""Holds the tokens of recent transactions, of all tables."""
+_TABLES: Final = msgspec.json.Decoder(Table)
+_LEASES_MAX: Final = 2_500
+_BUCKET_ATTEMPTS: Final = 20
+_BUCKET_PAUSE_MS: Final = 200
+
+
+class _Lease(NamedTuple):
+    table: Table
+    read_ms: float
+    ring_version: int
+
+
+class Catalog:
+    """The tables, as one node sees them."""
+
+    def __init__(self, node: Store) -> None:
+        self._node = node
+        self._leases: dict[str, _Lease] = {}
+        self._buckets: tuple[int, list[bytes]] = (-1, [])
+        """With the version of the ring that has them."""
+
+    async def table(self, session: Session, name: str, need: Need) -> Table:
+        """A table whose items the user may read or write. Raises `TableError` or `Forbidden`."""
+        lease = self._leases.get(name)
+        if lease is not None and self._holds(session, lease, limits.DESCRIPTION_LEASE_MS):
+            table: Table | None = lease.table
+        else:
+            require(session.account, need, bucket_of(name))
+            table = await self.find(session, name)
+        if table is None or table.deleting:
+            raise not_found()
+        require(session.account, need, table.bucket)
+        return table
+
+    def knows_stream(self, session: Session, table: Table) -> bool:
+        """False if the table's stream may have been enabled or disabled for longer than `SETTLING_MS`."""
+        lease = self._leases.get(table.name)
+        return (
+            lease is not None and self._holds(session, lease, limits.SETTLING_MS) and lease.table.stream == table.stream
+        )
+
+    def _holds(self, session: Session, lease: _Lease, duration_ms: int) -> bool:
+        is_recent = session.database.clock.monotonic_ms() - lease.read_ms < duration_ms
+        return is_recent and lease.ring_version == self._node.ring().version
+
+    async def find(self, session: Session, name: str) -> Table | None:
+        """The current description."""
+        read_ms, version = session.database.clock.monotonic_ms(), self._node.ring().version
+        table = await self.read(session, bucket_of(name))
+        if table is None or len(self._leases) > _LEASES_MAX:
+            self._leases.pop(name if table is None else next(iter(self._leases)), None)
+        if table is not None and (name not in self._leases or self._leases[name].read_ms <= read_ms):
+            self._leases[name] = _Lease(table, read_ms, version)
+        return table
+
+    async def describe(self, session: Session, name: str) -> Table:
+        return _existing(await self.find(session, name), name)
+
+    async def read(self, session: Session, bucket: bytes) -> Table | None:
+        require(session.account, Need.READ, bucket)
+        if not self._node.serves:
+            raise Failed(NOT_SERVING)
+        if not self._node.bucket_properties(bucket).serialised:
+            return None
+        table = await load(session, (bucket, DESCRIPTION_KEY), _TABLES)
+        if table is None or table.bucket == bucket:
+            return table
+        # The bucket was imported or restored under another name.
+        return replace(table, name=bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+
+    def buckets(self) -> list[bytes]:
+        """Those that may hold a table."""
+        version = self._node.ring().version
+        if self._buckets[0] != version:
+            self._buckets = version, sorted([one for one in self._node.buckets() if one.startswith(BUCKET_PREFIX)])
+        return self._buckets[1]
+
+    async def all(self, session: Session) -> list[Table]:
+        """The tables that the user may read, by name."""
+        buckets = [bucket for bucket in self.buckets() if session.account.reads(bucket)]
+        tables = await for_each(session, buckets, lambda bucket: self.read(session, bucket))
+        return sorted([table for table in tables if table is not None], key=lambda table: table.name)
+
+    async def create(self, session: Session, table: Table) -> None:
+        require(session.account, Need.WRITE, table.bucket)
+        if self._node.serves and self._node.transactions() is None:
+            raise invalid("Tables need feature level 2. Upgrade all nodes, and run `quorate level raise`")
+        await self.prepare_bucket(session, TOKEN_BUCKET)
+        await self.prepare_bucket(session, table.bucket)
+
+        async def body(inside: Session) -> None:
+            if await self.read(inside, table.bucket) is not None:
+                raise TableError("ResourceInUseException", f"Table already exists: {table.name}")
+            await store(inside, (table.bucket, DESCRIPTION_KEY), table)
+
+        await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
+
+    async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
+        """Give a bucket `conflicts=none` as a setting of its own, unless it has that."""
+        for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
+            if self._node.bucket_properties(bucket).serialised and (bucket == TOKEN_BUCKET or bucket in self.buckets()):
+                return
+            result = await steps.Wait[Admin | Failure](
+                lambda reply: self._node.set_bucket(bucket, {"conflicts": "none"}, reply)
+            )
+            # A refusal is temporary: the members are deciding something else.
+            if isinstance(result, Failure) and (result.missing or not attempts_left):
+                raise Failed(Failure("unavailable", result.message))
+            if isinstance(result, Failure) or "becomes" in result.document:
+                await session.pause(_BUCKET_PAUSE_MS * session.database.random())
+        raise Failed(Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows that"))
+
+    async def change(self, session: Session, name: str, change: Callable[[Table], Table]) -> Table:
+        """Replace the description by what `change` returns. That may run several times, and raise `TableError`."""
+        key = (bucket_of(name), DESCRIPTION_KEY)
+        require(session.account, Need.WRITE, key[0])
+        await self.describe(session, name)
+
+        async def body(inside: Session) -> Table:
+            table = change(_existing(await self.read(inside, key[0]), name))
+            await store(inside, key, table)
+            return table
+
+        table = await transact(session, [key], body)
+        self._leases.pop(name, None)
+        return table
+
+
+def _existing(table: Table | None, name: str) -> Table:
+    if table is None:
+        raise not_found(f"Table: {name} not found")
+    return table

@@ -1,0 +1,234 @@
+"""Replaces the placeholders of parsed expressions, and refuses what is wrong whatever the item holds."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+from quorate.core.tables import limits
+from quorate.core.tables.errors import TableError, invalid
+from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, checked, comparable, kind_of
+from quorate.data.tables.expressions import syntax
+from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
+from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path, Placeholder
+
+T = TypeVar("T")
+
+_PREDICATES: Final = {
+    "attribute_exists": 1,
+    "attribute_not_exists": 1,
+    "attribute_type": 2,
+    "begins_with": 2,
+    "contains": 2,
+}
+"""Function → the number of its operands."""
+_CONDITION_FUNCTIONS: Final = {**_PREDICATES, "size": 1}
+_UPDATE_FUNCTIONS: Final = {"if_not_exists": 2, "list_append": 2}
+_NEED_A_PATH: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
+_NEED_TWO: Final = (*syntax.COMPARATORS, "begins_with", "contains")
+"""These refuse the same path twice."""
+_OPERAND_TYPES: Final[dict[str, tuple[str, ...]]] = {
+    **dict.fromkeys(("<", "<=", ">", ">=", "BETWEEN"), SCALARS),
+    **dict.fromkeys(("+", "-"), ("N",)),
+    "begins_with": ("S", "B"),
+    "size": ("S", "B", "L", "M", *SETS),
+    "list_append": ("L",),
+}
+_TYPE_NAMES: Final = {"S": "STRING", "N": "NUMBER", "B": "BINARY", "L": "LIST", "M": "MAP", "BOOL": "BOOLEAN"}
+_ANY_TYPE: Final = "{NS,SS,L,BS,N,M,B,BOOL,NULL,S}"
+_PLACEHOLDER: Final = re.compile(r"[A-Za-z0-9_]+")
+_WRONG_TYPE: Final = "Incorrect operand type for operator or function; "
+
+
+class Bindings:
+    """The placeholders of one request. Bind all its expressions, then call `check_all_used`. Raises `TableError`."""
+
+    def __init__(self, names: Mapping[str, str] | None, values: Mapping[str, Any] | None) -> None:
+        _check_placeholders("ExpressionAttributeNames", "#", names)
+        _check_placeholders("ExpressionAttributeValues", ":", values)
+        self._names = names or {}
+        self._values: dict[str, Value] = {}
+        self._used: dict[str, None] = {}
+        for key, name in self._names.items():
+            if not name:
+                raise invalid(f"ExpressionAttributeNames contains invalid value: Empty attribute name for key {key}")
+        for key, value in (values or {}).items():
+            try:
+                self._values[key] = checked(value)
+            except TableError as error:
+                if error.kind != "ValidationException":
+                    raise
+                raise invalid(f"ExpressionAttributeValues contains invalid value: {error} for key {key}") from None
+
+    def condition(self, parameter: str, text: str) -> Node:
+        return _named(parameter, lambda: self._condition(syntax.parse_condition(text)))
+
+    def projection(self, text: str) -> list[Path]:
+        return _named("ProjectionExpression", lambda: _apart(list(map(self._path, syntax.parse_projection(text)))))
+
+    def update(self, text: str) -> list[Action]:
+        return _named("UpdateExpression", lambda: self._update(syntax.parse_update(text)))
+
+    def check_all_used(self) -> None:
+        for parameter, given in (("Names", self._names), ("Values", self._values)):
+            if unused := [key for key in given if key not in self._used]:
+                keys = ", ".join(unused)[:1024]
+                raise invalid(
+                    f"Value provided in ExpressionAttribute{parameter} unused in expressions: keys: {{{keys}}}"
+                )
+
+    def _condition(self, node: Node) -> Node:
+        assert isinstance(node, Call), "the parser accepts no other condition"
+        if node.name in syntax.LOGICAL:
+            return Call(node.name, tuple(map(self._condition, node.operands)))
+        if node.name == "size":
+            raise _misused(node.name)
+        return self._call(node, _CONDITION_FUNCTIONS)
+
+    def _update(self, actions: Sequence[Action]) -> list[Action]:
+        bound = []
+        for verb, path, operand in actions:
+            action = Action(verb, self._path(path), operand and self._operand(operand, _UPDATE_FUNCTIONS))
+            if verb != "SET" and isinstance(action.operand, Constant):
+                kind = kind_of(action.operand.value)
+                if kind not in SETS and (verb, kind) != ("ADD", "N"):
+                    found = f"operator: {verb}, operand type: {_TYPE_NAMES.get(kind, kind)}"
+                    raise BadExpression(f"{_WRONG_TYPE}{found}, typeSet: ALLOWED_FOR_{verb}_OPERAND")
+            bound.append(action)
+        _apart([action.path for action in bound])
+        return bound
+
+    def _operand(self, node: Node, functions: Mapping[str, int]) -> Node:
+        if isinstance(node, Path):
+            return self._path(node)
+        if isinstance(node, Call):
+            if node.name in _PREDICATES and node.name in functions:
+                raise _misused(node.name)
+            return self._call(node, functions)
+        assert isinstance(node, Placeholder), "a tree is bound once"
+        if node.name not in self._values:
+            undefined = "An expression attribute value used in expression is not defined"
+            raise BadExpression(f"{undefined}; attribute value: {node.name}")
+        self._used[node.name] = None
+        return Constant(self._values[node.name])
+
+    def _call(self, node: Call, functions: Mapping[str, int]) -> Call:
+        name, count = node.name, len(node.operands)
+        if name not in functions and name not in (*syntax.OPERATORS, "+", "-"):
+            if name in _CONDITION_FUNCTIONS or name in _UPDATE_FUNCTIONS:
+                place = "a condition" if name in _UPDATE_FUNCTIONS else "an update"
+                raise BadExpression(f"The function is not allowed in {place} expression; function: {name}")
+            raise BadExpression(f"Invalid function name; function: {name}")
+        call = Call(name, tuple([self._operand(operand, functions) for operand in node.operands]))
+        if count != functions.get(name, count):
+            wrong = "Incorrect number of operands for operator or function"
+            raise BadExpression(f"{wrong}; operator or function: {name}, number of operands: {count}")
+        if name == "IN" and count - 1 > limits.IN_OPERANDS_MAX:
+            raise BadExpression(f"The IN operator is provided with too many operands; number of operands: {count - 1}")
+        if name in _NEED_A_PATH and not isinstance(call.operands[0], Path):
+            raise BadExpression(f"Operator or function requires a document path; operator or function: {name}")
+        first = call.operands[0]
+        if name in _NEED_TWO and isinstance(first, Path) and first == call.operands[1]:
+            wrong = "The first operand must be distinct from the remaining operands for this operator or function"
+            raise BadExpression(f"{wrong}; operator: {name}, first operand: {_shown_path(first)}")
+        _check_types(call)
+        return call
+
+    def _path(self, path: Path) -> Path:
+        return Path(tuple([part if isinstance(part, int) else self._name(part) for part in path.parts]))
+
+    def _name(self, name: str) -> str:
+        if name[0] != "#":
+            if name.upper() in RESERVED_WORDS:
+                raise BadExpression(f"Attribute name is a reserved keyword; reserved keyword: {name}")
+            return name
+        if name not in self._names:
+            undefined = "An expression attribute name used in the document path is not defined"
+            raise BadExpression(f"{undefined}; attribute name: {name}")
+        self._used[name] = None
+        return self._names[name]
+
+
+def _named(parameter: str, bind: Callable[[], T]) -> T:
+    try:
+        return bind()
+    except BadExpression as error:
+        raise invalid(f"Invalid {parameter}: {error}") from None
+
+
+def _check_placeholders(parameter: str, mark: str, given: Mapping[str, Any] | None) -> None:
+    if given is not None and not given:
+        raise invalid(f"{parameter} must not be empty")
+    for key in given or ():
+        if len(key) > limits.PLACEHOLDER_BYTES_MAX:
+            too_long = f"The expression attribute map contains a key that is too long; size of key: {len(key)}"
+            raise invalid(f"{parameter} contains invalid key: {too_long}")
+        if key[:1] != mark or not _PLACEHOLDER.fullmatch(key, 1):
+            raise invalid(f'{parameter} contains invalid key: Syntax error; key: "{key}"')
+
+
+def _misused(function: str) -> BadExpression:
+    return BadExpression(f"The function is not allowed to be used this way in an expression; function: {function}")
+
+
+def _known_type(node: Node) -> str:
+    """Empty if it depends on the item."""
+    if isinstance(node, Constant):
+        return kind_of(node.value)
+    return "N" if isinstance(node, Call) and node.name == "size" else ""
+
+
+def _check_types(call: Call) -> None:
+    name, operands = call.name, call.operands
+    allowed = _OPERAND_TYPES.get(name, TYPES)
+    if name == "attribute_type":
+        allowed, operands = ("S",), operands[1:]
+        if isinstance(operands[0], Path):
+            raise BadExpression(f"{_WRONG_TYPE}operator or function: {name}, operand type: {_ANY_TYPE}")
+    for kind in map(_known_type, operands):
+        if kind and kind not in allowed:
+            raise BadExpression(f"{_WRONG_TYPE}operator or function: {name}, operand type: {kind}")
+    values = [operand.value for operand in call.operands[1:] if isinstance(operand, Constant)]
+    if name == "attribute_type" and values and values[0]["S"] not in TYPES:
+        valid = "valid types: {B,NULL,SS,BOOL,L,BS,N,NS,S,M}"
+        raise BadExpression(f"Invalid attribute type name found; type: {values[0]['S'][:256]}, {valid}")
+    if name == "BETWEEN" and len(values) == 2:
+        low, high = values
+        if kind_of(low) != kind_of(high):
+            raise _bad_bounds("same data type for lower and upper bounds", low, high)
+        if comparable(low) > comparable(high):
+            raise _bad_bounds("upper bound to be greater than or equal to lower bound", low, high)
+
+
+def _bad_bounds(rule: str, *bounds: Value) -> BadExpression:
+    low, high = [f"AttributeValue: {{{kind}:{text[:1024]}}}" for bound in bounds for kind, text in bound.items()]
+    return BadExpression(
+        f"The BETWEEN operator requires {rule}; lower bound operand: {low}, upper bound operand: {high}"
+    )
+
+
+def _apart(paths: list[Path]) -> list[Path]:
+    """Refuse paths of which one contains another, or which treat one value as both a map and a list."""
+    through: dict[tuple[str | int, ...], Path] = {}
+    """The beginning of a path → the first path with it."""
+    for path in paths:
+        parts = path.parts
+        for length in range(1, len(parts) + 1):
+            other = through.setdefault(parts[:length], path)
+            if other is path:
+                continue
+            if length in (len(parts), len(other.parts)):
+                raise _clash("overlap", other, path)
+            if type(parts[length]) is not type(other.parts[length]):
+                raise _clash("conflict", other, path)
+    return paths
+
+
+def _clash(verb: str, one: Path, other: Path) -> BadExpression:
+    advice = f"Two document paths {verb} with each other; must remove or rewrite one of these paths"
+    return BadExpression(f"{advice}; path one: {_shown_path(one)}, path two: {_shown_path(other)}")
+
+
+def _shown_path(path: Path) -> str:
+    return f"[{', '.join([part if isinstance(part, str) else f'[{part}]' for part in path.parts])}]"

@@ -1,0 +1,117 @@
+"""Evaluates bound conditions and projections on an item."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from quorate.core.tables.values import SCALARS, Item, Value, comparable, kind_of
+from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
+
+_ORDERS: Final[dict[str, Callable[[bytes, bytes], bool]]] = {
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+def find(item: Item, parts: Sequence[str | int]) -> Value | None:
+    value: Value | None = {"M": item}
+    for part in parts:
+        if value is None:
+            break
+        if isinstance(part, str):
+            value = value.get("M", {}).get(part)
+        else:
+            elements = value.get("L", ())
+            value = elements[part] if part < len(elements) else None
+    return value
+
+
+def paths_in(node: Node) -> Iterator[Path]:
+    waiting = [node]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, Path):
+            yield node
+        elif isinstance(node, Call):
+            waiting += reversed(node.operands)
+
+
+def holds(condition: Node, item: Item) -> bool:
+    """An absent item is an empty one. A comparison with a missing value, or of two types, is false, except for `<>`."""
+    assert isinstance(condition, Call), "a condition is an operator or a function"
+    name, operands = condition.name, condition.operands
+    if name == "NOT":
+        return not holds(operands[0], item)
+    if name in ("AND", "OR"):
+        decisive = name == "OR"
+        for operand in operands:
+            if holds(operand, item) == decisive:
+                return decisive
+        return not decisive
+    first, *others = [_operand(operand, item) for operand in operands]
+    if first is None:
+        return name in ("attribute_not_exists", "<>")
+    if not others:
+        return name == "attribute_exists"
+    if name in ("=", "IN", "<>"):
+        return (first in others) != (name == "<>")
+    if name == "BETWEEN":
+        return _relates(">=", first, others[0]) and _relates("<=", first, others[1])
+    return _relates(name, first, others[0])
+
+
+def _relates(name: str, one: Value, other: Value | None) -> bool:
+    if other is None:
+        return False
+    kind, other_kind = kind_of(one), kind_of(other)
+    if name == "attribute_type":
+        return other.get("S") == kind
+    if name == "contains" and kind == "L":
+        return other in one[kind]
+    if name == "contains" and kind == other_kind + "S":
+        return other[other_kind] in one[kind]
+    if kind != other_kind or kind not in SCALARS:
+        return False
+    left, right = comparable(one), comparable(other)
+    if name in _ORDERS:
+        return _ORDERS[name](left, right)
+    return kind != "N" and (right in left if name == "contains" else left.startswith(right))
+
+
+def _operand(node: Node, item: Item) -> Value | None:
+    if isinstance(node, Constant):
+        return node.value
+    if isinstance(node, Path):
+        return find(item, node.parts)
+    assert isinstance(node, Call), "only `size` is left"
+    value = _operand(node.operands[0], item)
+    if value is None or (kind := kind_of(value)) in ("N", "BOOL", "NULL"):
+        return None
+    if kind == "S":
+        return {"N": str(len(value[kind].encode("utf-16-le")) // 2)}
+    return {"N": str(len(comparable(value) if kind == "B" else value[kind]))}
+
+
+def project(item: Item, paths: Sequence[Path]) -> Item:
+    """The parts of an item that disjoint paths name. Elements of a list keep their order, and close ranks."""
+    tree: dict[Any, Any] = {}
+    for path in paths:
+        value = find(item, path.parts)
+        if value is not None:
+            branch = tree
+            for part in path.parts[:-1]:
+                branch = branch.setdefault(part, {})
+            branch[path.parts[-1]] = Constant(value)
+    return {name: _grown(branch) for name, branch in tree.items()}
+
+
+def _grown(branch: Constant | dict[Any, Any]) -> Value:
+    if isinstance(branch, Constant):
+        return branch.value
+    if isinstance(next(iter(branch)), int):
+        return {"L": [_grown(branch[index]) for index in sorted(branch)]}
+    return {"M": {name: _grown(child) for name, child in branch.items()}}

@@ -1,0 +1,261 @@
+"""Parses expressions into trees. Placeholders stay as they are, so a tree is cached for all requests with its text.
+
+Size, operators and nesting are bounded before parsing.
+
+Rejected: a parser generator. DynamoDB's syntax errors quote the neighbouring tokens, and the grammar is ten rules.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+from quorate.core.tables import limits
+from quorate.core.tables.values import Value, text_size
+
+T = TypeVar("T")
+
+
+class Path(msgspec.Struct, frozen=True):
+    """An attribute's name, followed by names in maps and indexes in lists."""
+
+    parts: tuple[str | int, ...]
+
+
+class Placeholder(msgspec.Struct, frozen=True):
+    name: str
+
+
+class Constant(msgspec.Struct, frozen=True):
+    """A placeholder after binding."""
+
+    value: Value
+
+
+class Call(msgspec.Struct, frozen=True):
+    """An operator or a function."""
+
+    name: str
+    operands: tuple[Node, ...]
+
+
+Node = Path | Placeholder | Constant | Call
+
+
+class Action(NamedTuple):
+    """One part of an update."""
+
+    verb: str
+    path: Path
+    operand: Node | None = None
+
+
+class BadExpression(Exception):
+    """The message lacks the name of the parameter."""
+
+
+COMPARATORS: Final = ("=", "<>", "<", "<=", ">", ">=")
+LOGICAL: Final = ("AND", "OR", "NOT")
+OPERATORS: Final = (*COMPARATORS, *LOGICAL, "BETWEEN", "IN")
+_VERBS: Final = ("SET", "REMOVE", "ADD", "DELETE")
+_KEYWORDS: Final = (*LOGICAL, "BETWEEN", "IN", "SET", "ADD", "DELETE")
+_BINDING: Final = {"OR": 1, "AND": 2, **dict.fromkeys((*COMPARATORS, "BETWEEN", "IN"), 4)}
+_NOT_BINDING: Final = 3
+_TOKEN: Final = re.compile(r"[#:][A-Za-z0-9_]+|[A-Za-z][A-Za-z0-9_]*|0|[1-9][0-9]*|<>|<=|>=|[^ \t\r\n]")
+_END: Final = "<EOF>"
+_INDEX_MAX: Final = 2**31 - 1
+_CACHED: Final = 256
+
+
+@lru_cache(_CACHED)
+def parse_condition(text: str) -> Node:
+    parser = _Parser(text)
+    return parser.whole(parser.condition(0))
+
+
+@lru_cache(_CACHED)
+def parse_projection(text: str) -> tuple[Path, ...]:
+    parser = _Parser(text)
+    return parser.whole(parser.several(parser.path))
+
+
+@lru_cache(_CACHED)
+def parse_update(text: str) -> tuple[Action, ...]:
+    return _Parser(text).update()
+
+
+def _is_word(token: str) -> bool:
+    return token[0].isalpha() and token.isascii() and token.upper() not in _KEYWORDS
+
+
+def _check_bounds(tokens: list[str]) -> None:
+    operators = depth = 0
+    for before, token in zip([_END, *tokens], tokens, strict=False):
+        is_function = token == "(" and _is_word(before)
+        operators += is_function or token in ("+", "-") or token.upper() in OPERATORS
+        depth += (token == "(") - (token == ")")
+        if depth > limits.PARENTHESES_MAX:
+            raise BadExpression("The expression has too many nesting levels;")
+    if operators > limits.OPERATORS_MAX:
+        raise BadExpression(f"The expression contains too many operators; operator count: {operators}")
+
+
+class _Parser:
+    def __init__(self, text: str) -> None:
+        if (size := text_size(text)) > limits.EXPRESSION_BYTES_MAX:
+            raise BadExpression(f"Expression size has exceeded the maximum allowed size; expression size: {size}")
+        if not text:
+            raise BadExpression("The expression can not be empty;")
+        self._text = text
+        self._matches = list(_TOKEN.finditer(text))
+        self._tokens = [*[match[0] for match in self._matches], _END]
+        self._at = 0
+        self._enclosed: Node | None = None
+        """What the latest pair of parentheses contained."""
+        _check_bounds(self._tokens)
+
+    def whole(self, parsed: T) -> T:
+        self._expect(_END)
+        return parsed
+
+    def several(self, parse: Callable[[], T]) -> tuple[T, ...]:
+        found = [parse()]
+        while self._take(","):
+            found.append(parse())
+        return tuple(found)
+
+    def condition(self, binding: int, may_be_operand: bool = False) -> Node:
+        """Parse up to the first operator that binds no tighter than `binding`."""
+        if self._take("NOT"):
+            left: Node = Call("NOT", (self.condition(_NOT_BINDING),))
+        elif self._take("("):
+            left = self._close(self.condition(0, may_be_operand=True))
+        else:
+            left = self._operand()
+        while _BINDING.get(operator := self._tokens[self._at].upper(), 0) > binding:
+            is_condition = isinstance(left, Call) and left.name in OPERATORS
+            if not isinstance(left, Call) if operator in LOGICAL else is_condition:
+                raise self._error()
+            self._at += 1
+            right = (self.condition(_BINDING[operator]),) if operator in LOGICAL else self._compared_with(operator)
+            left = Call(operator, (left, *right))
+        if not (may_be_operand or isinstance(left, Call)):
+            raise self._error()
+        return left
+
+    def _compared_with(self, operator: str) -> tuple[Node, ...]:
+        if operator == "IN":
+            return self._arguments()
+        first = self._operand()
+        if operator != "BETWEEN":
+            return (first,)
+        self._expect("AND")
+        return first, self._operand()
+
+    def update(self) -> tuple[Action, ...]:
+        sections: dict[str, tuple[Action, ...]] = {}
+        while not sections or self._tokens[self._at] != _END:
+            verb = self._tokens[self._at].upper()
+            if verb not in _VERBS:
+                raise self._error()
+            self._at += 1
+            actions = self.several(lambda: self._action(verb))  # noqa: B023
+            if verb in sections:
+                raise BadExpression(f'The "{verb}" section can only be used once in an update expression;')
+            sections[verb] = actions
+        return tuple([action for actions in sections.values() for action in actions])
+
+    def _action(self, verb: str) -> Action:
+        path = self.path()
+        if verb == "REMOVE":
+            return Action(verb, path)
+        if verb != "SET":
+            return Action(verb, path, self._placeholder())
+        self._expect("=")
+        return Action(verb, path, self._sum())
+
+    def _sum(self) -> Node:
+        left = self._close(self._sum()) if self._take("(") else self._operand()
+        operator = self._tokens[self._at]
+        if operator not in ("+", "-") or (isinstance(left, Call) and left.name in ("+", "-")):
+            return left
+        self._at += 1
+        return Call(operator, (left, self._operand()))
+
+    def _operand(self) -> Node:
+        token = self._tokens[self._at]
+        if self._take("("):
+            return self._close(self._operand())
+        if token[0] == ":":
+            return self._placeholder()
+        if _is_word(token) and self._tokens[self._at + 1] == "(":
+            self._at += 1
+            return Call(token, self._arguments())
+        return self.path()
+
+    def _arguments(self) -> tuple[Node, ...]:
+        self._expect("(")
+        operands = self.several(self._operand)
+        self._expect(")")
+        return operands
+
+    def _close(self, inner: Node) -> Node:
+        self._expect(")")
+        if inner is self._enclosed:
+            raise BadExpression("The expression has redundant parentheses;")
+        self._enclosed = inner
+        return inner
+
+    def _placeholder(self) -> Placeholder:
+        token = self._tokens[self._at]
+        if token[0] != ":" or len(token) == 1:
+            raise self._error()
+        self._at += 1
+        return Placeholder(token)
+
+    def path(self) -> Path:
+        parts: list[str | int] = [self._name()]
+        while True:
+            if self._take("."):
+                parts.append(self._name())
+            elif self._take("["):
+                parts.append(self._index())
+                self._expect("]")
+            elif len(parts) > limits.NESTING_MAX:
+                raise BadExpression(f"The document path has too many nesting levels; nesting levels: {len(parts)}")
+            else:
+                return Path(tuple(parts))
+
+    def _name(self) -> str:
+        token = self._tokens[self._at]
+        if not _is_word(token) and (token[0] != "#" or len(token) == 1):
+            raise self._error()
+        self._at += 1
+        return token
+
+    def _index(self) -> int:
+        token = self._tokens[self._at]
+        if not (token.isascii() and token.isdigit()):
+            raise self._error()
+        if len(token) > len(str(_INDEX_MAX)) or int(token) > _INDEX_MAX:
+            raise BadExpression(f"List index is not within the allowable range; index: [{token}]")
+        self._at += 1
+        return int(token)
+
+    def _take(self, token: str) -> bool:
+        found = self._tokens[self._at].upper() == token
+        self._at += found
+        return found
+
+    def _expect(self, token: str) -> None:
+        if not self._take(token):
+            raise self._error()
+
+    def _error(self) -> BadExpression:
+        around = self._matches[max(0, self._at - 1) : self._at + 2]
+        near = self._text[around[0].start() : around[-1].end()] if around else ""
+        return BadExpression(f'Syntax error; token: "{self._tokens[self._at]}", near: "{near}"')

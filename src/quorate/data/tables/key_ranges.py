@@ -1,0 +1,122 @@
+"""Turns the key condition of a query into a range of bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate.core.item_keys import PART_END, escaped
+from quorate.core.tables.errors import invalid, invalid_parameter
+from quorate.core.tables.table import SORT_MARK, Index, KeySchema, Table, check_key_value
+from quorate.core.tables.values import Value, comparable
+from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
+
+_MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_INVALID: Final = "Invalid condition in KeyConditionExpression: "
+UNSUPPORTED: Final = "Query key condition not supported"
+
+
+class KeyCondition(NamedTuple):
+    operator: str
+    values: Sequence[Value]
+
+
+class KeyRange(NamedTuple):
+    """Places that begin with `prefix`, followed by something from `start` to before `stop`.
+
+    In a table, an item's place is its key. In an index, it is its term followed by its key.
+    """
+
+    prefix: bytes
+    start: bytes = b""
+    stop: bytes = b""
+    """Empty: there is no end."""
+
+    def contains(self, place: bytes) -> bool:
+        rest = place[len(self.prefix) :]
+        return place.startswith(self.prefix) and self.start <= rest and (not self.stop or rest < self.stop)
+
+    def after(self, place: bytes, reverse: bool) -> KeyRange:
+        """What is left after a place in the range."""
+        rest = place[len(self.prefix) :]
+        return self._replace(stop=rest) if reverse else self._replace(start=rest + b"\x00")
+
+
+def key_conditions(expression: Node) -> dict[str, KeyCondition]:
+    """The condition on each attribute. Raises `TableError` unless the expression is a conjunction of such."""
+    found: dict[str, KeyCondition] = {}
+    waiting = [expression]
+    while waiting:
+        call = waiting.pop()
+        assert isinstance(call, Call), "a condition is an operator or a function"
+        if call.name == "AND":
+            waiting += reversed(call.operands)
+            continue
+        name, condition = _key_condition(call)
+        if found.setdefault(name, condition) is not condition:
+            raise invalid("KeyConditionExpressions must only contain one condition per key")
+    return found
+
+
+def _key_condition(call: Call) -> tuple[str, KeyCondition]:
+    operator, operands = call.name, call.operands
+    if operator not in (*_MIRRORED, "BETWEEN", "begins_with"):
+        raise invalid(f"Invalid operator used in KeyConditionExpression: {operator}")
+    if any(isinstance(operand, Call) for operand in operands):
+        raise invalid("KeyConditionExpressions cannot contain nested operations")
+    if operator in _MIRRORED and isinstance(operands[0], Constant):
+        operator, operands = _MIRRORED[operator], operands[::-1]
+    path, values = operands[0], [operand.value for operand in operands[1:] if isinstance(operand, Constant)]
+    if not isinstance(path, Path):
+        first = f"{operator} operator must have the key attribute as its first operand"
+        raise invalid(_INVALID + ("No key attribute specified" if operator in _MIRRORED else first))
+    if len(values) < len(operands) - 1:
+        raise invalid(f"{_INVALID}Multiple attribute names used in one condition")
+    if len(path.parts) > 1:
+        raise invalid("KeyConditionExpressions cannot have conditions on nested attributes")
+    return str(path.parts[0]), KeyCondition(operator, values)
+
+
+def range_of(table: Table, index: Index | None, conditions: dict[str, KeyCondition]) -> KeyRange:
+    """Raises `TableError` unless the conditions fit the key schema."""
+    schema = (index or table).schema
+    used = _in_order(schema, conditions)
+    sorts = len(used) > len(schema.partition)
+    equal = [comparable(condition.values[0]) for condition in (used[:-1] if sorts else used)]
+    if index is None:
+        prefix, mark = table.collection_prefix(equal[0]), SORT_MARK
+    else:
+        prefix, mark = b"".join([escaped(part) + PART_END for part in equal]), b""
+    if not sorts:
+        return KeyRange(prefix)
+    operator, values = used[-1]
+    parts = [mark + (escaped(part) if index else part) for part in map(comparable, values)]
+    if operator == "begins_with":
+        stem = parts[0].rstrip(b"\xff")
+        return KeyRange(prefix, parts[0], stem and stem[:-1] + bytes([stem[-1] + 1]))
+    # The places of a value begin at part + `first`, and end before part + `end`.
+    first, end = (PART_END, b"\x00\x02") if index else (b"", b"\x00")
+    start = b"" if operator in ("<", "<=") else parts[0] + (end if operator == ">" else first)
+    stop = b"" if operator in (">", ">=") else parts[-1] + (first if operator == "<" else end)
+    return KeyRange(prefix, start, stop)
+
+
+def _in_order(schema: KeySchema, conditions: dict[str, KeyCondition]) -> list[KeyCondition]:
+    if len(conditions) > max(2, len(schema.attributes)):
+        raise invalid("Conditions can be of length 1 or 2 only")
+    used = []
+    for attribute in schema.attributes[: max(len(conditions), len(schema.partition))]:
+        condition = conditions.get(attribute.name)
+        if condition is None:
+            raise invalid(f"Query condition missed key schema element: {attribute.name}")
+        is_partition_key = attribute in schema.partition
+        for value in condition.values:
+            if attribute.kind not in value:
+                raise invalid_parameter("Condition parameter type does not match schema type")
+            check_key_value(attribute, value, is_partition_key)
+        used.append(condition)
+        if condition.operator != "=" and (is_partition_key or len(used) < len(conditions)):
+            raise invalid(UNSUPPORTED)
+    if len(used) < len(conditions):
+        raise invalid(UNSUPPORTED)
+    return used

@@ -1,0 +1,140 @@
+"""A table's stream: every change once, in order for each item.
+
+A change and its record commit in one transaction, so neither exists without the other. Each shard has a *head*, which
+holds its latest records. A full head becomes a numbered page, which expires after 24 hours. A record's position is its
+page and its place in that page, so a reader needs no listing.
+
+All writers of a shard change its head. Those that wait at one node commit together (`writes`).
+
+Rejected: an outbox in each item, and a drainer. Writers would not share a key, but every proposal, repair and restore
+would have to carry outboxes, and a failed drainer would delay the stream.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+from xxhash import xxh3_64_intdigest
+
+from quorate.core.item_keys import ordered
+from quorate.core.tables import limits
+from quorate.core.tables.errors import TableError
+from quorate.core.tables.table import Stream, Table
+from quorate.core.tables.values import Item, item_size
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.tables.storage import decoded, encode, load, store
+
+PAGE_POSITIONS: Final = 1_000
+"""More than the records that fit into a page."""
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    at_ms: int
+    event: str
+    keys: Item
+    old: Item | None = None
+    new: Item | None = None
+    expired: bool = False
+
+    @property
+    def size(self) -> int:
+        return item_size(self.keys) + item_size(self.old) + item_size(self.new)
+
+
+class _Page(msgspec.Struct):
+    number: int = 0
+    last_ms: int = 0
+    """The time of the latest record in the shard so far. Times never fall, whatever the clocks of the writers."""
+    records: list[msgspec.Raw] = []
+
+
+_PAGES: Final = msgspec.json.Decoder(_Page)
+_RECORDS: Final = msgspec.json.Decoder(Record)
+
+
+def head_key(table: Table, stream: Stream, shard: int) -> Key:
+    return table.bucket, b"s%d.%d" % (stream.created_ms, shard)
+
+
+def head_for(table: Table, item: Item) -> Key | None:
+    """The head that gets the changes of an item. None: the table has no enabled stream."""
+    if table.stream is None:
+        return None
+    name, kind = table.schema.partition[0]
+    return head_key(table, table.stream, xxh3_64_intdigest(ordered(kind, item[name][kind])) % table.stream.shards)
+
+
+def _page_key(head: Key, number: int) -> Key:
+    return head[0], b"%b.%d" % (head[1], number)
+
+
+def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, expired: bool) -> Record:
+    assert table.stream is not None and old != new, "only changes of a table with a stream are recorded"
+    event, view = "INSERT" if old is None else "REMOVE" if new is None else "MODIFY", table.stream.view
+    keys = table.key_attributes(old or new or {})
+    return Record(now_ms, event, keys, old if "OLD" in view else None, new if "NEW" in view else None, expired)
+
+
+async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
+    """Add records to a shard, inside a transaction."""
+    page, full = await load(inside, head, _PAGES) or _Page(), []
+    for record in records:
+        page.last_ms = max(page.last_ms, record.at_ms)
+        page.records.append(msgspec.Raw(encode(msgspec.structs.replace(record, at_ms=page.last_ms))))
+        if sum(map(len, page.records)) > limits.STREAM_PAGE_BYTES:
+            full.append(page)
+            page = _Page(page.number + 1, page.last_ms)
+    workspace = inside.workspace
+    assert workspace is not None, "the caller runs a transaction"
+    if full and workspace.lacks([_page_key(head, one.number) for one in full]):
+        # The batch runs again. Its later transactions may fill further pages, so ask for twice as many as so far.
+        filled = page.number - (decoded(workspace.reads[head], _PAGES) or _Page()).number
+        workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
+    for one in full:
+        await store(inside, _page_key(head, one.number), one, limits.STREAM_RETENTION_MS)
+    await store(inside, head, page)
+
+
+async def end_of(session: Session, head: Key) -> int:
+    """The position after the latest record."""
+    page = await load(session, head, _PAGES) or _Page()
+    return page.number * PAGE_POSITIONS + len(page.records)
+
+
+async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
+    """The position of the first record that is kept, and is not older than `at_ms`."""
+    at_ms = max(at_ms, session.now_ms() - limits.STREAM_RETENTION_MS)
+    found, low = await load(session, head, _PAGES) or _Page(), 0
+    while low < found.number:
+        middle = (low + found.number) // 2
+        page = await load(session, _page_key(head, middle), _PAGES)
+        if page is None or page.last_ms < at_ms:
+            low = middle + 1
+        else:
+            found = page
+    return found.number * PAGE_POSITIONS + sum([_RECORDS.decode(raw).at_ms < at_ms for raw in found.records])
+
+
+async def read(session: Session, head: Key, position: int, limit: int) -> tuple[list[tuple[int, Record]], int]:
+    """Records from `position` on, with their positions, and where to continue. Refuses records that have expired."""
+    latest = await load(session, head, _PAGES) or _Page()
+    found: list[tuple[int, Record]] = []
+    size = 0
+    for number in range(position // PAGE_POSITIONS, latest.number + 1):
+        page = latest if number == latest.number else await load(session, _page_key(head, number), _PAGES)
+        if page is None:
+            raise TableError(
+                "TrimmedDataAccessException",
+                "The operation attempted to read past the oldest stream record in a shard.",
+            )
+        for raw in page.records[position % PAGE_POSITIONS :]:
+            if len(found) == limit or size >= limits.PAGE_BYTES_MAX:
+                return found, position
+            found.append((position, _RECORDS.decode(raw)))
+            position, size = position + 1, size + len(raw)
+        if page is not latest:
+            position = (number + 1) * PAGE_POSITIONS
+    return found, position

@@ -1,0 +1,197 @@
+"""Changes items, one at a time or as a transaction.
+
+A put or delete that depends on nothing is one write of a register. Any other change is a transaction: it reads the
+items, decides, and commits them with their stream records if they are still as they were read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.core.store import Failure
+from quorate.core.tables import limits
+from quorate.core.tables.errors import TableError, invalid, not_found
+from quorate.core.tables.table import Table
+from quorate.core.tables.values import Item, item_size
+from quorate.core.users import EVERYTHING
+from quorate.data.keys import Key
+from quorate.data.rights import Need
+from quorate.data.session import Failed, Session
+from quorate.data.tables import streams
+from quorate.data.tables.catalog import TOKEN_BUCKET, Catalog
+from quorate.data.tables.expressions.evaluation import holds
+from quorate.data.tables.expressions.syntax import Action, Node
+from quorate.data.tables.expressions.updates import TOO_LARGE, updated
+from quorate.data.tables.storage import ITEMS, load, store, transact
+
+PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
+CONDITION_FAILED: Final = "ConditionalCheckFailedException"
+_DIGESTS: Final = msgspec.json.Decoder(str)
+_ATTEMPTS: Final = 3
+
+
+class Write(NamedTuple):
+    """A checked request for one item."""
+
+    table: Table
+    kind: int
+    item: Item
+    """Of a put; otherwise the key."""
+    condition: Node | None = None
+    actions: Sequence[Action] = ()
+    reports_item: bool = False
+    """If the condition fails."""
+
+    @property
+    def key(self) -> Key:
+        return self.table.key_of(self.item)
+
+
+class Written(NamedTuple):
+    old: Item | None
+    new: Item | None
+
+
+class Token(NamedTuple):
+    """Makes a transaction idempotent."""
+
+    name: bytes
+    digest: str
+    """Of the request."""
+
+
+class Cancelled(TableError):
+    """A transaction has done nothing. `errors` has the reason for each of its items, or None."""
+
+    def __init__(self, errors: Sequence[TableError | None]) -> None:
+        reasons = [_reason(error) for error in errors]
+        codes = ", ".join([reason["Code"] for reason in reasons])
+        message = f"Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]"
+        super().__init__("TransactionCanceledException", message, CancellationReasons=reasons)
+        self.errors = errors
+
+
+class _OldDescription(TableError):
+    def __init__(self) -> None:
+        super().__init__("", "")
+
+
+def _reason(error: TableError | None) -> dict[str, Any]:
+    if error is None:
+        return {"Code": "None"}
+    code = "ConditionalCheckFailed" if error.kind == CONDITION_FAILED else "ValidationError"
+    return {"Code": code, "Message": str(error), **error.fields}
+
+
+async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
+    """Without `needs_old`, the result may lack the old item. Raises `TableError`."""
+    if write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None and write.table.stream is None:
+        new = write.item if write.kind == PUT else None
+        await store(session, write.key, new)
+        return Written(None, new)
+    try:
+        results = await write_all(session, catalog, [write])
+    except Cancelled as cancelled:
+        raise cancelled.errors[0] or cancelled from None
+    assert results is not None, "there was no token"
+    return results[0]
+
+
+async def write_all(
+    session: Session, catalog: Catalog, writes: Sequence[Write], token: Token | None = None
+) -> list[Written] | None:
+    """Do all writes, of different items, or none. None: the token shows that they were done. Raises `TableError`."""
+    if token is not None:
+        await catalog.prepare_bucket(session, TOKEN_BUCKET)
+    for _ in range(_ATTEMPTS):
+        try:
+            return await _Transaction(catalog, writes, token).run(session)
+        except _OldDescription:
+            writes = [await _renewed(session, catalog, write) for write in writes]
+    raise Failed(Failure("overloaded", "not done: the request has waited too long for its items"))
+
+
+async def _renewed(session: Session, catalog: Catalog, write: Write) -> Write:
+    table = await catalog.table(session, write.table.name, Need.READ)
+    if table.id != write.table.id:
+        raise not_found()
+    return write._replace(table=table)
+
+
+class _Transaction:
+    def __init__(self, catalog: Catalog, writes: Sequence[Write], token: Token | None) -> None:
+        self._catalog = catalog
+        self._writes = writes
+        self._token = token
+        self._item_keys = [write.key for write in writes]
+        self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
+        self._keys = sorted(self._item_keys) + ([] if token is None else [(TOKEN_BUCKET, token.name)])
+
+    async def run(self, session: Session) -> list[Written] | None:
+        # Transactions that name the same keys share one commit. So the writers of a shard name only its head.
+        heads = sorted({head for head in self._heads if head is not None})
+        return await transact(session, heads or self._keys, self._body)
+
+    async def _body(self, inside: Session) -> list[Written] | None:
+        assert inside.workspace is not None, "this is a transaction"
+        if inside.workspace.lacks(self._keys):
+            return None  # The runner reads them, and runs this again.
+        if not all(self._catalog.knows_stream(inside, write.table) for write in self._writes):
+            raise _OldDescription
+        trusted = inside.fork()
+        trusted.account = EVERYTHING  # No user needs a right to the tokens.
+        if self._token is not None and await _was_used(trusted, self._token):
+            return None
+        results = await self._decide(inside)
+        records: dict[Key, list[streams.Record]] = {}
+        for write, key, head, (old, new) in zip(self._writes, self._item_keys, self._heads, results, strict=True):
+            if old != new:
+                await store(inside, key, new)
+            if old != new and head is not None:
+                record = streams.record_of(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
+                records.setdefault(head, []).append(record)
+        for head, appended in records.items():
+            await streams.append(inside, head, appended)
+        if self._token is not None:
+            await store(trusted, (TOKEN_BUCKET, self._token.name), self._token.digest, limits.TOKEN_LIFETIME_MS)
+        return results
+
+    async def _decide(self, inside: Session) -> list[Written]:
+        results: list[Written] = []
+        errors: list[TableError | None] = []
+        for write, key in zip(self._writes, self._item_keys, strict=True):
+            old = await load(inside, key, ITEMS)
+            try:
+                results.append(Written(old, _after(write, old)))
+                errors.append(None)
+            except TableError as error:
+                errors.append(error)
+        if any(errors):
+            raise Cancelled(errors)
+        return results
+
+
+async def _was_used(inside: Session, token: Token) -> bool:
+    digest = await load(inside, (TOKEN_BUCKET, token.name), _DIGESTS)
+    if digest not in (None, token.digest):
+        message = "The request uses the same client token as a previous, but non-identical request."
+        raise TableError("IdempotentParameterMismatchException", message)
+    return digest is not None
+
+
+def _after(write: Write, old: Item | None) -> Item | None:
+    if write.condition is not None and not holds(write.condition, old or {}):
+        fields = {"Item": old} if write.reports_item and old else {}
+        raise TableError(CONDITION_FAILED, "The conditional request failed", **fields)
+    if write.kind != UPDATE:
+        return write.item if write.kind == PUT else old if write.kind == CHECK else None
+    new = updated(old or write.item, write.actions)
+    if item_size(new) > limits.ITEM_BYTES_MAX:
+        raise invalid(TOO_LARGE)
+    # An item may be older than an index, and hold a value that the index cannot take.
+    touched = {action.path.parts[0] for action in write.actions}
+    write.table.check_index_keys({name: value for name, value in new.items() if name in touched}, by_update=True)
+    return new

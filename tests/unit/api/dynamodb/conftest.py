@@ -1,0 +1,20 @@
+"""Clusters with a table."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.table_cluster import TableCluster
+
+
+@pytest.fixture
+def cluster() -> TableCluster:
+    return TableCluster()
+
+
+@pytest.fixture(scope="module")
+def shared() -> TableCluster:
+    """One node, with a table whose key is the string `pk`."""
+    cluster = TableCluster(1)
+    cluster.create()
+    return cluster

@@ -1,0 +1,175 @@
+"""Single items: values, conditions, updates and projections."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.unit.table_cluster import Refused, TableCluster, item, value, values
+
+KEY = item(pk="k")
+BEFORE = {"n": 5, "s": "apple", "l": [1, 2, 3], "m": {"a": {"b": 1}}, "ss": {"x", "y"}, "t": True, "z": None}
+
+
+@pytest.fixture
+def table(shared: TableCluster) -> TableCluster:
+    shared.ask("PutItem", Item=item(pk="k", **BEFORE))
+    return shared
+
+
+def stored(cluster: TableCluster, **more: Any) -> Any:
+    return cluster.ask("GetItem", Key=KEY, **more).get("Item")
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({"N": "-001.2300e2"}, {"N": "-123"}),
+        ({"N": "-0.0"}, {"N": "0"}),
+        ({"N": "1e-130"}, {"N": "0." + "0" * 129 + "1"}),
+        ({"N": "9" * 38 + "e88"}, {"N": "9" * 38 + "0" * 88}),
+        ({"NS": ["10", "9.0", "-1"]}, {"NS": ["-1", "9", "10"]}),
+        *[
+            (same, same)
+            for same in ({"S": ""}, {"S": "é😀"}, {"B": "AP8="}, {"BS": ["", "AA=="]}, {"L": []}, {"M": {}})
+        ],
+    ],
+)
+def test_values_come_back_in_canonical_form(shared: TableCluster, given: Any, expected: Any) -> None:
+    shared.ask("PutItem", Item={**KEY, "v": given})
+    assert stored(shared) == {**KEY, "v": expected}
+
+
+@pytest.mark.parametrize(
+    ("condition", "operands", "holds"),
+    [
+        ("n = :a AND s <> :b", {"a": "5", "b": 1}, False),
+        ("n < :a", {"a": 10}, True),
+        ("absent <> :a", {"a": 1}, True),
+        ("absent < :a", {"a": 1}, False),
+        ("n = :a OR n = :b AND s = :a", {"a": 5, "b": 6}, True),
+        ("(n = :a OR n = :b) AND s = :a", {"a": 5, "b": 6}, False),
+        ("NOT n = :a AND n = :a", {"a": 6}, False),
+        ("n between :a and :b and (n) in (:b, :a)", {"a": 5, "b": 6}, True),
+        ("contains(s, :a) AND contains(ss, :b) AND contains(l, :c)", {"a": "pp", "b": "x", "c": 2}, True),
+        ("begins_with(s, :a)", {"a": "pp"}, False),
+        ("size(l) = l[2] AND size(m) = m.a.b AND size(s) = n", {}, True),
+        ("attribute_type(z, :a) AND attribute_not_exists(l[3]) AND attribute_exists(m.a)", {"a": "NULL"}, True),
+        ("ss = :a AND m = :b", {"a": {"y", "x"}, "b": {"a": {"b": 1}}}, True),
+    ],
+)
+def test_a_condition_decides_a_write(table: TableCluster, condition: str, operands: Any, holds: bool) -> None:
+    request = {"Key": KEY, "ConditionExpression": condition, **values(**operands)}
+    if holds:
+        table.ask("DeleteItem", **request)
+    else:
+        with pytest.raises(Refused, match="ConditionalCheckFailed") as refused:
+            table.ask("DeleteItem", **request, ReturnValuesOnConditionCheckFailure="ALL_OLD")
+        assert refused.value.document["Item"] == stored(table)
+    assert (stored(table) is None) == holds
+
+
+@pytest.mark.parametrize(
+    ("update", "operands", "changed"),
+    [
+        ("SET n = s, s = n", {}, {"n": "apple", "s": 5}),
+        ("SET n = n - :a, c = if_not_exists(c, :a) + :a", {"a": 0.1}, {"n": 4.9, "c": 0.2}),
+        ("SET l = list_append(:a, l), m.a.c = n", {"a": [0]}, {"l": [0, 1, 2, 3], "m": {"a": {"b": 1, "c": 5}}}),
+        ("SET l[9] = :a, l[5] = :b, l[1] = s REMOVE l[0], l[3]", {"a": 9, "b": 5}, {"l": ["apple", 3, 5, 9]}),
+        ("REMOVE l[0], l[2], m.a.b, absent", {}, {"l": [2], "m": {"a": {}}}),
+        ("ADD n :a, c :a, ss :b", {"a": -7, "b": {"a", "x"}}, {"n": -2, "c": -7, "ss": {"a", "x", "y"}}),
+        ("DELETE ss :a, absent :a", {"a": {"x", "q"}}, {"ss": {"y"}}),
+        ("SET c = m, m.a.b = n", {}, {"c": {"a": {"b": 1}}, "m": {"a": {"b": 5}}}),
+    ],
+)
+def test_an_update_reads_the_item_as_it_was(table: TableCluster, update: str, operands: Any, changed: Any) -> None:
+    reply = table.ask("UpdateItem", Key=KEY, UpdateExpression=update, ReturnValues="ALL_NEW", **values(**operands))
+    assert reply["Attributes"] == stored(table) == item(pk="k", **BEFORE | changed)
+
+
+def test_updated_values_and_projections_show_only_their_paths(table: TableCluster) -> None:
+    assert stored(table, ProjectionExpression="l[2], l[0], m.a.x, s") == item(l=[1, 3], s="apple")
+    update = {"UpdateExpression": "SET m.a.b = :a DELETE ss :b", **values(a=2, b={"x", "y"})}
+    old = table.ask("UpdateItem", Key=KEY, ReturnValues="UPDATED_OLD", **update)
+    assert old["Attributes"] == item(m={"a": {"b": 1}}, ss={"x", "y"})
+    assert table.ask("UpdateItem", Key=KEY, ReturnValues="UPDATED_NEW", **update)["Attributes"] == item(
+        m={"a": {"b": 2}}
+    )
+
+
+def test_the_legacy_parameters_work(table: TableCluster) -> None:
+    updates = {"l": {"Action": "ADD", "Value": value([4])}, "a.b": {"Value": value(1)}, "s": {"Action": "DELETE"}}
+    expected = {"n": {"ComparisonOperator": "GT", "Value": value(9)}, "absent": {"Exists": False}}
+    with pytest.raises(Refused, match="ConditionalCheckFailed"):
+        table.ask("UpdateItem", Key=KEY, AttributeUpdates=updates, Expected=expected)
+    table.ask("UpdateItem", Key=KEY, AttributeUpdates=updates, Expected=expected, ConditionalOperator="OR")
+    assert stored(table, AttributesToGet=["l", "a.b", "s"]) == {"l": value([1, 2, 3, 4]), "a.b": value(1)}
+
+
+def test_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
+    def units(operation: str, **request: Any) -> float:
+        return shared.ask(operation, ReturnConsumedCapacity="TOTAL", **request)["ConsumedCapacity"]["CapacityUnits"]
+
+    assert units("PutItem", Item=item(pk="k", v="x" * 4093)) == 5
+    assert (units("GetItem", Key=KEY), units("GetItem", Key=KEY, ConsistentRead=True)) == (1, 2)
+    assert (units("PutItem", Item=KEY), units("DeleteItem", Key=KEY)) == (5, 1)
+
+
+def nested(depth: int) -> Any:
+    return 1 if depth == 1 else [nested(depth - 1)]
+
+
+def test_the_limits_themselves_are_allowed(shared: TableCluster) -> None:
+    shared.ask("PutItem", Item=item(pk="k" * 2048, v=nested(32)))
+    shared.ask("PutItem", Item=item(pk="k", v="x" * (400 * 1024 - 4)))
+    with pytest.raises(Refused, match="size to update"):
+        shared.ask("UpdateItem", Key=KEY, UpdateExpression="SET w = :a", **values(a=""))
+
+
+BAD_VALUES = [
+    *[{"N": text} for text in ("", "1e126", "1e-131", "1" * 39, " 1", "1_0", "NaN", "٣", "1e99999999999", ".")],
+    *[{}, {"S": "a", "N": "1"}, {"NULL": False}, {"SS": []}, {"NS": ["1", "1.0"]}, {"L": [{}]}, value(nested(33))],
+    value("x" * 400 * 1024),
+]
+BAD_CONDITIONS = [
+    *("", "n", "n =", "n = :a = :a", "((n = :a))", "n = :a AND s", "name = :a", "#n = :a", "n = :b", "n = n"),
+    *("size(n)", "SIZE(n) = :a", "begins_with(s, :a)", "attribute_exists(:a)", "n = contains(s, :a)", "n.[1] = :a"),
+    *("if_not_exists(n, :a)", "attribute_exists(n)", "n IN (" + ":a," * 100 + ":a)", "(" * 2000, "NOT " * 900 + "n=:a"),
+]
+BAD_UPDATES = [
+    *("SET pk = :a", "SET n = :a SET s = :a", "SET m = :a REMOVE m.a", "SET l[0] = :a, l.a = :a", "SET q.r = :a"),
+    *("SET n = absent + :a", "SET n = s + :a", "SET n = n + :a + :a", "ADD s :a", "DELETE ss :a", "ADD n n"),
+    *("SET l = list_append(l, :a)", "SET n = size(l), s = :a", "SET n[0] = :a"),
+]
+
+
+@pytest.mark.parametrize(
+    ("operation", "request_"),
+    [
+        *[("PutItem", {"Item": {**KEY, "v": bad}}) for bad in BAD_VALUES],
+        *[("PutItem", {"Item": bad}) for bad in ({}, item(pk=1), item(pk=""), item(pk="é" * 1025))],
+        *[("DeleteItem", {"Key": KEY, "ConditionExpression": bad, **values(a=1)}) for bad in BAD_CONDITIONS],
+        *[("UpdateItem", {"Key": KEY, "UpdateExpression": bad, **values(a=1)}) for bad in BAD_UPDATES],
+        ("DeleteItem", {"Key": item(pk="k", other=1)}),
+        ("DeleteItem", {"Key": KEY, "ReturnValues": "ALL_NEW"}),
+        ("DeleteItem", {"Key": KEY, "ReturnConsumedCapacity": "ALL"}),
+        ("DeleteItem", {"Key": KEY, "Expected": {"n": {"Exists": True}}}),
+        ("DeleteItem", {"Key": KEY, "Expected": {}, "ConditionExpression": "attribute_exists(n)"}),
+        ("DeleteItem", {"Key": KEY, "TableName": "no spaces"}),
+    ],
+)
+def test_a_bad_request_changes_nothing(table: TableCluster, operation: str, request_: Any) -> None:
+    with pytest.raises(Refused, match=r"^ValidationException"):
+        table.ask(operation, **request_)
+    assert stored(table) == item(pk="k", **BEFORE)
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b'{"TableName": 1}', b"\xff", b'{"Key":' + b"[" * 100_000])
+def test_a_malformed_body_is_refused(shared: TableCluster, body: bytes) -> None:
+    assert shared.send("GetItem", body)[0].status == 400
+
+
+def test_partiql_is_refused_by_name(shared: TableCluster) -> None:
+    with pytest.raises(Refused, match="PartiQL"):
+        shared.ask("DynamoDB_20120810.ExecuteStatement", Statement="SELECT 1")

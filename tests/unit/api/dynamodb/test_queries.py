@@ -1,0 +1,119 @@
+"""Query and Scan, of tables and indexes, against a sorted list."""
+
+from __future__ import annotations
+
+import operator
+import random
+from base64 import b64decode, b64encode
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from tests.unit.table_cluster import Refused, TableCluster, index, item, values
+
+SORT_KEYS = {
+    "N": ["-1000", "-10.5", "-10", "-1", "-0.01", "0", "0.01", "1", "1.5", "10", "100"],
+    "S": ["\0", "a", "a\0", "a\0b", "a\x01", "ab", "b", "{x}", "\uffff", "😀"],
+    "B": [
+        b64encode(raw).decode() for raw in (b"\0", b"\0\0", b"\0\1", b"\0\xff", b"\1", b"\xfe", b"\xff", b"\xff\xff")
+    ],
+}
+ORDER: dict[str, Any] = {"N": Decimal, "S": str.encode, "B": b64decode}
+COMPARISONS: dict[str, Any] = {
+    "{} = :a": operator.eq,
+    "{} < :a": operator.lt,
+    ":a >= {}": operator.le,
+    "{} > :a": operator.gt,
+    "{} >= :a": operator.ge,
+    "{} BETWEEN :a AND :a": operator.eq,
+    "begins_with({}, :a)": bytes.startswith,
+}
+INDEXES = {
+    "LocalSecondaryIndexes": [index("local", "pk", "r", projection="KEYS_ONLY")],
+    "GlobalSecondaryIndexes": [index("global", "g", "r", projection="KEYS_ONLY")],
+}
+
+
+@pytest.mark.parametrize("kind", SORT_KEYS)
+def test_a_query_equals_a_sorted_filtered_list(kind: str) -> None:
+    cluster, chance, order = TableCluster(1), random.Random(kind), ORDER[kind]
+    cluster.create({"pk": "S", "sk": kind, "g": "S", "r": kind}, **INDEXES)
+    items = [
+        {**item(pk=pk, g=chance.choice(["p", "pp"])), "sk": {kind: sk}} for pk in ("p", "pp") for sk in SORT_KEYS[kind]
+    ]
+    for one in items:
+        one.update({"r": {kind: chance.choice(SORT_KEYS[kind])}} if chance.random() < 0.8 else {})
+        cluster.ask("PutItem", Item=one)
+    for _ in range(60):
+        name, partition, sort = chance.choice([(None, "pk", "sk"), ("local", "pk", "r"), ("global", "g", "r")])
+        text, compare = chance.choice(list(COMPARISONS.items())[: -1 if kind == "N" else None])
+        bound, forward = chance.choice(SORT_KEYS[kind]), chance.random() < 0.5
+        found = cluster.items(
+            "Query",
+            IndexName=name,
+            KeyConditionExpression=f"{partition} = :p AND {text.format(sort)}",
+            ExpressionAttributeValues={":p": {"S": "p"}, ":a": {kind: bound}},
+            ScanIndexForward=forward,
+            Limit=chance.choice([1, 3, 100]),
+        )
+        wanted = [one for one in items if one[partition] == {"S": "p"} and sort in one]
+        wanted = [one for one in wanted if compare(order(one[sort][kind]), order(bound))]
+        assert sorted(str((one["pk"], one["sk"])) for one in found) == sorted(
+            str((one["pk"], one["sk"])) for one in wanted
+        )
+        assert found == sorted(found, key=lambda one: order(one[sort][kind]), reverse=not forward)
+    assert len(cluster.items(IndexName="global", Limit=2)) == sum("r" in one for one in items)
+
+
+def test_segments_hold_each_item_once(cluster: TableCluster) -> None:
+    cluster.create()
+    for number in range(25):
+        cluster.ask("PutItem", Item=item(pk=str(number)))
+    found = [one["pk"]["S"] for part in range(3) for one in cluster.items(Segment=part, TotalSegments=3, Limit=2)]
+    assert sorted(map(int, found)) == list(range(25))
+    start = cluster.ask("Scan", Segment=0, TotalSegments=2, Limit=1)["LastEvaluatedKey"]
+    with pytest.raises(Refused, match="correct Segment"):
+        cluster.ask("Scan", Segment=1, TotalSegments=2, ExclusiveStartKey=start)
+
+
+@pytest.fixture(scope="module")
+def large() -> TableCluster:
+    cluster = TableCluster(1)
+    cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
+    for number in range(5):
+        cluster.ask("PutItem", Item=item(pk="p", sk=number, g="p", r=-number, v="x" * 300_000))
+    return cluster
+
+
+def test_a_page_ends_at_a_megabyte_before_its_filter(large: TableCluster) -> None:
+    pages = large.pages("Scan", FilterExpression="r = :a", Select="COUNT", **values(a=-4))
+    assert [(page["ScannedCount"], page["Count"]) for page in pages] == [(4, 0), (1, 1)]
+
+
+def test_only_a_local_index_fetches_what_it_does_not_project(large: TableCluster) -> None:
+    local = {"IndexName": "local", "KeyConditionExpression": "pk = :p", **values(p="p")}
+    assert large.ask("Query", **local)["Items"] == [item(pk="p", sk=number, r=-number) for number in range(4, -1, -1)]
+    assert large.items("Query", **local, ProjectionExpression="g") == [item(g="p")] * 5
+    assert large.items(IndexName="global", FilterExpression="attribute_exists(v)") == []
+
+
+@pytest.mark.parametrize(
+    ("condition", "more"),
+    [
+        *[
+            (bad, {})
+            for bad in ("sk = :p", "pk > :p", "pk = :p OR pk = :p", "pk = :p AND sk = :p", "pk = :p AND g = :p")
+        ],
+        ("pk = :p", {"FilterExpression": "sk = :p"}),
+        ("pk = :p", {"ExclusiveStartKey": item(pk="other", sk=1)}),
+        ("pk = :p", {"ExclusiveStartKey": item(pk="p")}),
+        ("pk = :p", {"IndexName": "absent"}),
+        ("pk = :p", {"Limit": 0}),
+        ("g = :p", {"IndexName": "global", "ConsistentRead": True}),
+        ("g = :p", {"IndexName": "global", "Select": "ALL_ATTRIBUTES"}),
+    ],
+)
+def test_a_bad_query_is_refused(large: TableCluster, condition: str, more: Any) -> None:
+    with pytest.raises(Refused, match=r"^ValidationException"):
+        large.ask("Query", KeyConditionExpression=condition, **values(p="p"), **more)

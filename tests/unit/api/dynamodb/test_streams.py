@@ -1,0 +1,104 @@
+"""Streams hold every change once and in order, also through failures."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from quorate.core.store import MembershipChange
+from tests.unit.api.dynamodb.test_transactions import add
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
+
+
+def stream(view: str = "NEW_AND_OLD_IMAGES") -> dict[str, Any]:
+    return {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": view}}
+
+
+def replayed(records: list[Any]) -> dict[str, Any]:
+    table: dict[str, Any] = {}
+    for change in (record["dynamodb"] for record in records):
+        key = change["Keys"]["pk"]["S"]
+        assert table.pop(key, None) == change.get("OldImage"), "a change is missing, repeated or out of order"
+        table |= {key: change["NewImage"]} if "NewImage" in change else {}
+    return table
+
+
+@pytest.mark.parametrize(
+    ("view", "images"),
+    [("KEYS_ONLY", []), ("NEW_IMAGE", ["New"]), ("OLD_IMAGE", ["Old"]), ("NEW_AND_OLD_IMAGES", ["New", "Old"])],
+)
+def test_only_changes_are_recorded_in_the_chosen_view(view: str, images: list[str]) -> None:
+    cluster = TableCluster(1)
+    arn = cluster.create(**stream(view))["LatestStreamArn"]
+    for number in (1, 1, 2):
+        cluster.ask("PutItem", Item=item(pk="a", n=number))
+    for _ in range(2):
+        cluster.ask("DeleteItem", Key=item(pk="a"))
+    records = cluster.records(arn)
+    assert [record["eventName"] for record in records] == ["INSERT", "MODIFY", "REMOVE"]
+    change = records[1]["dynamodb"]
+    assert [name[:3] for name in change if name.endswith("Image")] == images
+    assert cluster.records(arn, kind="AT_SEQUENCE_NUMBER", SequenceNumber=change["SequenceNumber"]) == records[1:]
+    assert cluster.records(arn, kind="AFTER_SEQUENCE_NUMBER", SequenceNumber=change["SequenceNumber"]) == records[2:]
+    assert cluster.records(arn, kind="LATEST") == []
+
+
+def test_records_fill_pages_and_expire_after_a_day(cluster: TableCluster) -> None:
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    for day in ("old", "new"):
+        cluster.wait(hours=20)
+        puts = [{"PutRequest": {"Item": item(pk=f"{day}{number}", v="x" * 7000)}} for number in range(25)]
+        assert cluster.ask("BatchWriteItem", RequestItems={TABLE: puts})["UnprocessedItems"] == {}
+    records = cluster.records(arn)
+    assert len(replayed(records)) == 50
+    cluster.wait(hours=5)
+    assert cluster.records(arn) == records[25:]
+    with pytest.raises(Refused, match="TrimmedDataAccess"):
+        cluster.records(arn, kind="AT_SEQUENCE_NUMBER", SequenceNumber=records[0]["dynamodb"]["SequenceNumber"])
+
+
+def test_a_stream_has_the_writes_of_all_nodes_once_it_is_enabled_and_ends_when_disabled(cluster: TableCluster) -> None:
+    cluster.create()
+    cluster.ask("PutItem", 2, Item=item(pk="before"))
+    arn = cluster.ask("UpdateTable", **stream())["TableDescription"]["LatestStreamArn"]
+    cluster.until(lambda: cluster.ask("DescribeTable")["Table"]["TableStatus"] == "ACTIVE")
+    cluster.ask("PutItem", 2, Item=item(pk="during"))
+    cluster.ask("UpdateTable", StreamSpecification={"StreamEnabled": False})
+    cluster.world.run(2_000)
+    cluster.ask("PutItem", 2, Item=item(pk="after"))
+    assert list(replayed(cluster.records(arn))) == ["during"]
+
+
+@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]])
+def test_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(cluster: TableCluster, seed: int) -> None:
+    chance, replies = random.Random(seed), []
+    throughput = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1 + 1000 * (seed % 2)}}
+    indexes = [index("by_n", "n") | throughput]
+    more = {"BillingMode": "PROVISIONED", "GlobalSecondaryIndexes": indexes, **throughput, **stream()}
+    arn = cluster.create({"pk": "S", "n": "N"}, **more)["LatestStreamArn"]
+    newcomer = cluster.wait_to_join(4)
+    faults = {
+        8: lambda: cluster.kill(2),
+        16: lambda: cluster.come_back(2),
+        24: lambda: (cluster.cut(1, 2), cluster.cut(1, 3)),
+        32: cluster.heal,
+        40: lambda: (cluster.world.run(3_000), cluster.begin(3, MembershipChange("join", newcomer.name))),
+    }
+    for number in range(56):
+        source, target = chance.sample("abcde", 2)
+        request = {"TransactItems": [add(source, -number - 1), add(target, number + 1), add(f"done{number}", 0)]}
+        replies.append(cluster.send("TransactWriteItems", request, chance.choice(cluster.running())))
+        cluster.world.run(chance.randrange(1, 25))
+        faults.get(number, lambda: None)()
+    cluster.until_steady()
+    cluster.world.run(6_000)
+    items = {one["pk"]["S"]: one for one in cluster.items()}
+    assert sum(int(one["n"]["N"]) for one in items.values()) == 0
+    outcomes = {f"done{number}": reply[0].status for number, reply in enumerate(replies) if reply}
+    assert all((name in items) == (status == 200) for name, status in outcomes.items() if status != 500)
+    assert list(outcomes.values()).count(200) > 20
+    assert replayed(cluster.records(arn, node=4)) == items
+    zeros = cluster.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=0))
+    assert {one["pk"]["S"] for one in zeros} == {name for name, one in items.items() if one["n"] == {"N": "0"}}

@@ -1,0 +1,117 @@
+"""Tables: their life, rights, time to live, and what they need of the cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core.users import Account, User
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
+
+STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+
+
+def test_tables_are_created_at_the_same_time_and_each_only_once(cluster: TableCluster) -> None:
+    names = ["a" * 254 + "x", "a" * 254 + "y", "abc"]
+    replies = [cluster.send("CreateTable", definition(TableName=name), node) for name in names for node in (1, 2, 3)]
+    cluster.until(lambda: all(replies))
+    assert sorted(reply.error for (reply,) in replies) == [""] * 3 + ["ResourceInUseException"] * 6
+    assert cluster.ask("ListTables", Limit=2) == {"TableNames": names[:2], "LastEvaluatedTableName": names[1]}
+    assert cluster.ask("ListTables", ExclusiveStartTableName=names[1]) == {"TableNames": names[2:]}
+
+
+def test_an_added_index_holds_the_older_items_that_fit_it(cluster: TableCluster) -> None:
+    cluster.create()
+    for one in (item(pk="a", g=1), item(pk="b", g="text"), item(pk="c")):
+        cluster.ask("PutItem", Item=one)
+    kinds = [{"AttributeName": "g", "AttributeType": "N"}]
+    cluster.ask("UpdateTable", AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_g", "g")}])
+    assert cluster.items("Query", IndexName="by_g", KeyConditionExpression="g = :g", **values(g=1)) == [
+        item(pk="a", g=1)
+    ]
+    with pytest.raises(Refused, match="Type mismatch"):
+        cluster.ask("PutItem", Item=item(pk="d", g="text"))
+    cluster.ask("UpdateTable", GlobalSecondaryIndexUpdates=[{"Delete": {"IndexName": "by_g"}}])
+    cluster.ask("PutItem", Item=item(pk="d", g="text"))
+
+
+def test_tags_and_protection_are_kept(cluster: TableCluster) -> None:
+    arn = cluster.create(Tags=[{"Key": "a", "Value": "1"}], DeletionProtectionEnabled=True)["TableArn"]
+    cluster.ask("TagResource", 2, ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
+    cluster.ask("UntagResource", 3, ResourceArn=arn, TagKeys=["a"])
+    assert cluster.ask("ListTagsOfResource", ResourceArn=arn)["Tags"] == [{"Key": "b", "Value": "2"}]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"BillingMode": "PROVISIONED"},
+        {"KeySchema": key_schema("other")},
+        {"KeySchema": key_schema("pk", "pk")},
+        {"AttributeDefinitions": definition({"pk": "S", "unused": "S"})["AttributeDefinitions"]},
+        {"LocalSecondaryIndexes": [index("local", "pk")]},
+        {"GlobalSecondaryIndexes": [index("same", "pk")] * 2},
+        {"GlobalSecondaryIndexes": [index("some", "pk", projection="INCLUDE")]},
+        {"StreamSpecification": {"StreamEnabled": True}},
+        {"SSESpecification": {"Enabled": True}},
+        {"ResourcePolicy": "{}"},
+    ],
+)
+def test_a_bad_definition_is_refused(shared: TableCluster, change: Any) -> None:
+    with pytest.raises(Refused, match=r"^ValidationException"):
+        shared.create(TableName="other", **change)
+
+
+def test_tables_need_the_second_feature_level() -> None:
+    with pytest.raises(Refused, match="quorate level raise"):
+        TableCluster(level=1).create()
+
+
+def test_the_rights_to_a_tables_bucket_apply_to_the_table(cluster: TableCluster) -> None:
+    user = Account("shop", User(read=[f"dynamodb.{TABLE}"], write=["dynamodb.own*"]))
+    arn = cluster.create(StreamSpecification=STREAM)["LatestStreamArn"]
+    cluster.create(TableName="secret")
+    cluster.ask("CreateTable", account=user, **definition(TableName="own"))
+    assert cluster.ask("ListTables", account=user)["TableNames"] == ["own", TABLE]
+    cluster.ask("DescribeStream", account=user, StreamArn=arn)
+    check = {"TableName": TABLE, "Key": item(pk="a"), "ConditionExpression": "attribute_not_exists(pk)"}
+    put = {"Put": {"TableName": "own", "Item": item(pk="a")}}
+    cluster.ask(
+        "TransactWriteItems", account=user, TransactItems=[put, {"ConditionCheck": check}], ClientRequestToken="t"
+    )
+    for operation, request in [
+        ("PutItem", {"Item": item(pk="a")}),
+        ("CreateTable", definition(TableName="other")),
+        ("TransactWriteItems", {"TransactItems": [put, {"Delete": check}]}),
+        *[("Scan", {"TableName": name}) for name in ("secret", "absent")],
+    ]:
+        with pytest.raises(Refused, match="AccessDenied"):
+            cluster.ask(operation, account=user, **request)
+
+
+def test_expired_items_are_deleted_once_and_the_rest_is_counted(cluster: TableCluster) -> None:
+    arn = cluster.create(StreamSpecification=STREAM)["LatestStreamArn"]
+    now_s = cluster.ports[1].wall_ms() // 1000
+    for key, end in {"soon": now_s + 60, "later": now_s + 10**6, "ancient": 5, "text": "1"}.items():
+        cluster.ask("PutItem", Item=item(pk=key, ends=end))
+    cluster.ask("UpdateTimeToLive", TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+    cluster.keep_up()
+    assert len(cluster.items()) == 4
+    cluster.kill(3)
+    cluster.wait(hours=1)
+    cluster.keep_up()
+    assert sorted(one["pk"]["S"] for one in cluster.items()) == ["ancient", "later", "text"]
+    removals = [record for record in cluster.records(arn) if record["eventName"] == "REMOVE"]
+    assert [record["userIdentity"]["Type"] for record in removals] == ["Service"]
+    cluster.wait(hours=6)
+    cluster.keep_up()
+    assert cluster.ask("DescribeTable")["Table"]["ItemCount"] == 3
+
+
+def test_a_table_is_the_same_in_each_region() -> None:
+    cluster = TableCluster(6, regions=("eu", "us"))
+    cluster.create()
+    for node in (1, 2):
+        cluster.ask("UpdateItem", node, Key=item(pk="a"), UpdateExpression="ADD n :n", **values(n=1))
+    assert cluster.items(node=2) == cluster.items(node=1) == [item(pk="a", n=2)]

@@ -1,0 +1,76 @@
+"""Transactions and batches."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core.keyspace import slot_of_name
+from quorate.core.limits import SLOTS
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, item, values
+
+
+def add(key: str, amount: int, **more: Any) -> dict[str, Any]:
+    return {
+        "Update": {"TableName": TABLE, "Key": item(pk=key), "UpdateExpression": "ADD n :n", **values(n=amount), **more}
+    }
+
+
+def test_a_cancelled_transaction_names_each_reason_and_changes_nothing(cluster: TableCluster) -> None:
+    cluster.create()
+    cluster.ask("PutItem", Item=item(pk="text", n="a"))
+    entries = [add("a", 1), add("b", 1, ConditionExpression="attribute_exists(n)"), add("text", 1)]
+    with pytest.raises(Refused, match="TransactionCanceled") as refused:
+        cluster.ask("TransactWriteItems", TransactItems=entries)
+    codes = [reason["Code"] for reason in refused.value.document["CancellationReasons"]]
+    assert codes == ["None", "ConditionalCheckFailed", "ValidationError"]
+    with pytest.raises(Refused, match="multiple operations"):
+        cluster.ask("TransactWriteItems", TransactItems=[add("a", 1), add("a", 1)])
+    assert cluster.items() == [item(pk="text", n="a")]
+
+
+def test_a_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster: TableCluster) -> None:
+    cluster.create()
+    request = {"TransactItems": [add("a", 1), add("b", 2)], "ClientRequestToken": "t"}
+    replies = [cluster.send("TransactWriteItems", request, node) for node in (1, 2, 3)]
+    cluster.until(lambda: all(replies))
+    assert [reply.status for (reply,) in replies] == [200] * 3
+    gets = [{"Get": {"TableName": TABLE, "Key": item(pk=key), "ProjectionExpression": "n"}} for key in "bca"]
+    assert cluster.ask("TransactGetItems", TransactItems=gets)["Responses"] == [
+        {"Item": item(n=2)},
+        {},
+        {"Item": item(n=1)},
+    ]
+    other = {**request, "TransactItems": [add("a", 5)]}
+    with pytest.raises(Refused, match="IdempotentParameterMismatch"):
+        cluster.ask("TransactWriteItems", **other)
+    cluster.wait(hours=0.2)
+    cluster.ask("TransactWriteItems", **other)
+    assert cluster.ask("GetItem", Key=item(pk="a"))["Item"]["n"] == {"N": "6"}
+
+
+def test_a_batch_is_checked_before_its_first_write(cluster: TableCluster) -> None:
+    cluster.create()
+    for bad in (item(pk=1), item(pk="a")):
+        with pytest.raises(Refused, match=r"^ValidationException"):
+            cluster.ask(
+                "BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in (item(pk="a"), bad)]}
+            )
+    assert cluster.items() == []
+
+
+def test_a_batch_returns_the_items_that_have_no_majority() -> None:
+    cluster = TableCluster(5)
+    cluster.create()
+    keys = [item(pk=str(number)) for number in range(25)]
+    partition = slot_of_name(b"dynamodb.things:table") * cluster.ring.partitions // SLOTS
+    replicas = cluster.nodes[1].view.bucket(b"dynamodb.things").placements[partition].replicas
+    node, down = replicas[0], [number for number in cluster.nodes if number not in replicas]
+    for number in down:
+        cluster.kill(number)
+    reply = cluster.ask("BatchWriteItem", node, RequestItems={TABLE: [{"PutRequest": {"Item": key}} for key in keys]})
+    left = [entry["PutRequest"]["Item"] for entry in reply["UnprocessedItems"][TABLE]]
+    read = cluster.ask("BatchGetItem", node, RequestItems={TABLE: {"Keys": keys}})
+    assert read["UnprocessedKeys"][TABLE]["Keys"] == left
+    assert read["Responses"][TABLE] == [key for key in keys if key not in left] != []
