@@ -21,7 +21,8 @@ from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.changes import ALWAYS, Outcomes
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import has_expired, lives
-from quorate.core.limits import COMMIT_MARKS_MAX
+from quorate.core.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
+from quorate.core.pages.page_set import PageSet
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import EMPTY_CONTEXT, Actor, CommitMark, Intent, KeyName, Pending, Record, Step
 from quorate.core.register_values import NextEvent, RegisterValue, Request, Result
@@ -48,6 +49,9 @@ _NOTHING: Final = Pending()
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
+_Paging = tuple[PageSet | None, int]
+"""The pages and the fanout of a `RegisterValue`."""
+
 
 class Blocked(NamedTuple):
     """A request has met an intent, and was not done."""
@@ -73,7 +77,9 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
     return value.apply(request)
 
 
-def restored(key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None]) -> bytes:
+def restored(
+    key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
+) -> bytes:
     """A record of a backup, with its intent resolved. `body_of` gives other records of the same backup."""
     intent = (pending_in(body) or _NOTHING).intent
     if intent is None:
@@ -81,13 +87,13 @@ def restored(key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None]
     record: Record = decode_record(body)
     if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
         actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
-        record = _committed(record, intent, key, lambda _: (actor, 0)).record or record
+        record = _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
     return encode_record(record)
 
 
-def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
+def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:
     """`record` after the put in `intent`."""
-    value = _as_prepared(record, intent, key, next_event)
+    value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
         value.apply(_decode(intent.write))
     return value
@@ -135,7 +141,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     outcomes: Outcomes = ()
     if step.action == PREPARE:
         write = replace(request, context=None, condition=ALWAYS, step=None)
-        trial = _as_prepared(value.record, intent, request.key, _trial_event).apply(write)
+        trial = _as_prepared(value.record, intent, request.key, _trial_event, (value.pages, value.fanout)).apply(write)
         if not isinstance(trial, PutResult):
             return trial
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
@@ -186,7 +192,7 @@ def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
     if intent is None or intent.transaction != step.transaction or value.record is None:
         return
     if step.action == APPLY:
-        after = _committed(value.record, intent, key, value.next_event)
+        after = _committed(value.record, intent, key, value.next_event, (value.pages, value.fanout))
         value.record, value.dot = after.record, after.dot or value.dot
     _set(value, None, pending.marks)
 
@@ -212,13 +218,15 @@ class _StoppedClock:
         return 0.0
 
 
-def _as_prepared(record: Record | None, intent: Intent, key: bytes, next_event: NextEvent) -> RegisterValue:
+def _as_prepared(
+    record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
+) -> RegisterValue:
     """`record` at the time of `intent`. With a later time, a write could outlive an expiry that followed the commit."""
 
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
 
-    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, FEATURE_LEVEL_MAX)
+    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, FEATURE_LEVEL_MAX, *paging)
 
 
 def _trial_event(record: Record | None) -> tuple[Actor, int]:

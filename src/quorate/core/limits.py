@@ -25,9 +25,36 @@ so nodes that were apart may make a larger one together."""
 CELL_NAME_BYTES_MAX: Final = 64 * KIB
 """Of a hash's field or a set's member."""
 CELLS_MAX: Final = 100_000
-"""Of one key. A client's write that makes a collection grow beyond this, or its record beyond `CELLS_BYTES_MAX`, is
-refused; merges never are."""
+"""Of one write, and of a collection at feature level 1. A client's write that makes one grow beyond this, or beyond
+`CELLS_BYTES_MAX`, is refused; merges never are."""
 CELLS_BYTES_MAX: Final = 8 * MIB
+MEMBERS_PAGED_MAX: Final = 4_000_000
+BYTES_PAGED_MAX: Final = 2_048 * MIB
+"""The same for a collection from feature level 2 on (`core.pages`)."""
+COLLECTION_READ_BYTES_MAX: Final = 64 * MIB
+"""What one command reads of a paged collection at once."""
+PAGE_FANOUT: Final = 32
+"""The average number of rows in a page."""
+PAGE_BYTES_MAX: Final = 32 * MIB
+PAGE_CACHE_BYTES: Final = 8 * MIB
+"""Of encoded pages. Decoded, they take about five times as much."""
+PAGES_KEPT_MS: Final = 5_000
+"""How long replaced pages stay at least, for readers and messages that name them."""
+PAGES_STAGED_MS: Final = 300_000
+"""How long fetched pages wait for their record."""
+PAGES_PUSHED_MAX: Final = 4_096
+PAGES_PUSHED_BYTES_MAX: Final = 4 * MIB
+"""Of the pages that are sent ahead of a record. If a write makes more, replicas fetch them."""
+PAGES_ASKED_MAX: Final = 128
+PAGES_REPLY_BYTES_MAX: Final = MIB
+"""Of one batch of a fetch; a larger page goes alone."""
+PAGES_TIMEOUT_MS: Final = 5_000
+PAGE_FETCHES_MAX: Final = 256
+"""Keys whose pages a node fetches at the same time."""
+PAGE_FETCHES_WAITING_MAX: Final = 64
+"""Messages about one key that wait for pages. Above this, the oldest is dropped."""
+PAGED_KEYS_NOTED_MAX: Final = 16_384
+"""Keys for which a node counts the bytes of pages that it writes."""
 CHANGES_MAX: Final = CELLS_MAX + 2
 """Cells that one write changes. The largest collection can be copied, with its lifetime, to a key that held another."""
 RANKED_MEMBERS_MIN: Final = 100

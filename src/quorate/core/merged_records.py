@@ -9,19 +9,21 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import reduce
+from functools import partial, reduce
 
 from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
-from quorate.core.registers import decode_register, joined
+from quorate.core.registers import Merge, decode_register, joined
 
 StoredRecord = tuple[bytes, bytes]
 """(storage key, body)"""
 
 
 def merged_records(
-    streams: Sequence[Iterable[StoredRecord]], is_register: Callable[[bytes], bool] = lambda key: True
+    streams: Sequence[Iterable[StoredRecord]],
+    is_register: Callable[[bytes], bool] = lambda key: True,
+    merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
 ) -> Iterator[StoredRecord]:
     """All records of `streams`, each in the order of its keys, with one record for each key.
 
@@ -29,7 +31,7 @@ def merged_records(
     """
 
     def join(key: bytes, bodies: list[bytes]) -> bytes:
-        return joined(bodies) if len(bodies) == 1 or is_register(key) else _synced(bodies)
+        return (joined if len(bodies) == 1 or is_register(key) else _synced)(bodies, partial(merge, key))
 
     last_key = b""
     bodies: list[bytes] = []
@@ -44,9 +46,9 @@ def merged_records(
         yield last_key, join(last_key, bodies)
 
 
-def _synced(bodies: list[bytes]) -> bytes:
+def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
     """The merge of all copies. Of those that date from a time as `conflicts=none`, only the highest ballot counts."""
     copies = [decode_register(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]
-    return encode_record(reduce(sync, map(decode_record, counting)))
+    return encode_record(reduce(merge, map(decode_record, counting)))

@@ -26,6 +26,8 @@ from quorate.core.limits import (
     HOLDS_ENTRIES_MAX,
     MEMBERS_MAX,
     MIB,
+    PAGES_ASKED_MAX,
+    PAGES_PUSHED_MAX,
     SLOTS,
 )
 from quorate.core.membership.gossip import GossipMessage
@@ -51,7 +53,7 @@ from quorate.core.ranges import (
     Text,
     WaitMs,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, Context
+from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 
 
@@ -563,6 +565,34 @@ class KeyChanged(_Message, frozen=True, tag=91):
     number: Count
 
 
+PageIds = Annotated[list[PageId], Meta(max_length=PAGES_ASKED_MAX)]
+
+
+class PagesPush(_Message, frozen=True, tag=70):
+    """The new pages of a record that follows, children first (`node.peers.page_transfer`). Not answered."""
+
+    key: StorageKey
+    sources: Annotated[list[PageId], Meta(max_length=PAGES_PUSHED_MAX)]
+    """The roots of the trees that have all other pages of the record."""
+    pages: Annotated[list[Body], Meta(max_length=PAGES_PUSHED_MAX)]
+
+
+class PagesAsk(_Message, frozen=True, tag=71):
+    id: Count
+    key: StorageKey
+    pages: PageIds
+    roots: PageIds
+    """Of the trees that are being read: the receiver keeps them for a while."""
+    ends: bool
+    """Also send the first and the last page of each level below."""
+
+
+class PagesReply(_Reply, frozen=True, tag=72):
+    """Those of the pages that the sender has, and that fit into one reply."""
+
+    pages: Annotated[list[Body], Meta(max_length=PAGES_ASKED_MAX)]
+
+
 Message = (
     Write
     | PartialWrite
@@ -610,4 +640,7 @@ Message = (
     | WatchKey
     | KeyChanged
     | FarWrite
+    | PagesPush
+    | PagesAsk
+    | PagesReply
 )

@@ -123,7 +123,28 @@ class Lifetime(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """The record may hold cells from before `since`."""
 
 
-StoredValue = CellValue | Sum | Mark | Lifetime
+PageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
+
+
+class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
+    """Stands for all cells of one type, which lie in pages (`core.pages.layout`). From feature level 2."""
+
+    root: PageId
+    order: Annotated[bytes, Meta(max_length=16)]
+    """Of a sorted set: the root of its tree by score."""
+    count: Count
+    """Of members."""
+    size_bytes: Count
+    oldest: Count
+    """The HLC time of the oldest cell."""
+    writers: Annotated[tuple[tuple[Actor, Count, Count], ...], Meta(max_length=1 << 20)]
+    """Each actor that has cells here, how many, and how many of them are sums."""
+    fanout: Annotated[int, Meta(ge=2, le=1_024)]
+    """The average number of rows in a page."""
+
+
+UnpagedValue = CellValue | Sum | Mark | Lifetime
+StoredValue = UnpagedValue | Paged
 
 
 class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):

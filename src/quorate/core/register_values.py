@@ -18,11 +18,11 @@ when it arrives.
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.core.causality.cell_events import Rules
-from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import (
     context_of,
     has_ended,
@@ -45,6 +45,9 @@ from quorate.core.generations import has_expired
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
+from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.layout import roots_of
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Clock
 from quorate.core.receipts import Receipts
 from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
@@ -56,10 +59,11 @@ Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
 NextEvent = Callable[[Record | None], tuple[Actor, int]]
 """The actor and the HLC time of an event that follows those in a record."""
+_NO_PAGES: Final = PageSet()
 
 
 class RegisterValue:
-    """`record` is the value by now."""
+    """`record` is the value by now. If it is paged, requests may raise `PagesMissing`."""
 
     __slots__ = (
         "_clock",
@@ -70,17 +74,32 @@ class RegisterValue:
         "_rules",
         "_senders",
         "dot",
+        "fanout",
         "next_event",
         "operations",
+        "pages",
         "pending",
         "record",
         "refused",
     )
 
     def __init__(
-        self, next_event: NextEvent, clock: Clock, key: bytes, base: Record | None, ttl_ms: int, level: int = 1
+        self,
+        next_event: NextEvent,
+        clock: Clock,
+        key: bytes,
+        base: Record | None,
+        ttl_ms: int,
+        level: int = 1,
+        pages: PageSet | None = None,
+        fanout: int = 0,
     ) -> None:
-        """`base`: the value that was decided last. `ttl_ms`: the bucket's. `level`: the feature level."""
+        """`base`: the value that was decided last. `ttl_ms`: the bucket's. `level`: the feature level.
+
+        `fanout`: of the `pages` of a collection that becomes large; 0: it gets none.
+        """
+        self.pages = pages or _NO_PAGES
+        self.fanout = 0 if pages is None else fanout
         self.next_event = next_event
         self._clock = clock
         self._name = key_hash(key)
@@ -159,7 +178,10 @@ class RegisterValue:
             return Failure("caller", str(error))
 
     def _read(self) -> GetResult:
-        return got(self.record, self._name, self._clock.wall_ms())
+        found = got(self.record, self._name, self._clock.wall_ms())
+        if found.collection is not None and self.pages.made:
+            self.pages.shown += roots_of(found.collection.cells)
+        return found
 
     def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
         """The result if this write was done before. Raises `CallerError` if its id is that of another write."""
@@ -217,15 +239,15 @@ class RegisterValue:
     def _change(self, changes: tuple[Change, ...]) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_lifetime(changes[0])
-        write = self._cell_write()
-        outcomes = tuple(write.apply(changes))
-        if write.changed:
-            self.record, self.dot = shortened(write.result()), write.dot
-        return self._done(outcomes)
+        return self._done(self._write_cells(changes))
 
-    def _cell_write(self) -> CellWrite:
-        actor, time = self.next_event(self.record)
-        return CellWrite(self.record, actor, time, self._clock.wall_ms(), self._rules)
+    def _write_cells(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
+        event = (*self.next_event(self.record), self._clock.wall_ms())
+        write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
+        outcomes = tuple(write.cells.apply(changes))
+        if write.cells.changed:
+            self.record, self.dot = shortened(write.result()), write.cells.dot
+        return outcomes
 
     def _change_lifetime(self, change: Change) -> PutResult:
         """An event like any other, though the value stays."""
@@ -234,9 +256,7 @@ class RegisterValue:
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
         if has_names(record.cells):
-            write = self._cell_write()
-            write.apply((Change(change.action, EXPIRY, expiry_ms),))
-            self.record, self.dot = shortened(write.result()), write.dot
+            self._write_cells((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]
             kind = kind_of(expiry_ms, True) if expiry_ms or value.expiry_ms or self._rules.ttl_ms else value.kind

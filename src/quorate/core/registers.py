@@ -27,7 +27,7 @@ promise for one more ballot stored with each write.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import reduce
 from typing import Final
 
@@ -46,13 +46,16 @@ from quorate.core.record import (
     in_order,
     refuse_contradictions,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, Pending, Register, Sender
+from quorate.core.record_types import NO_BALLOT, Ballot, Paged, Pending, Register, Sender
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
 _WITH_PENDING: Final = 0x90 + len(Register.__struct_fields__)
 """How msgpack begins an array with all fields of a register."""
+
+Merge = Callable[[Record, Record], Record]
+"""`sync`, or a function like it that can read pages."""
 
 ROUND_MAX: Final = 1 << 48
 """No proposer gets there by counting. The next ring version begins with the first round again."""
@@ -89,6 +92,9 @@ def shortened(record: Record) -> Record:
     if len(clock) <= CLOCK_ENTRIES_MAX:
         return record
     standing = {*[sibling.actor for sibling in record.siblings], *[cell.actor for cell in record.cells]}
+    for cell in record.cells[-8:]:
+        if isinstance(cell.value, Paged):
+            standing.update([writer[0] for writer in cell.value.writers])
     later: dict[int, int] = {}
     """Member → how many actors it has that are later than the one that is looked at."""
     places: list[tuple[int, Actor]] = []
@@ -120,13 +126,13 @@ def register_of_peer(body: bytes) -> Register:
         raise PeerError(f"a peer sent an unreadable record of a conflicts=none key: {error}") from error
 
 
-def latest(registers: Sequence[Record]) -> Record:
+def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
     """The state that counts among copies of one key; there is at least one.
 
     Those without a ballot were written when the bucket had conflicts: they are merged, and the last write wins.
     """
     found = _counting(registers)
-    return found[0] if ballot_of(found[0]) != NO_BALLOT else resolve_last_write_wins(reduce(sync, found))
+    return found[0] if ballot_of(found[0]) != NO_BALLOT else resolve_last_write_wins(reduce(merge, found))
 
 
 def _counting(registers: Sequence[Record]) -> Sequence[Record]:
@@ -151,7 +157,7 @@ def is_later(one: Record, other: Record) -> bool:
     return ballot > other_ballot
 
 
-def joined(bodies: Sequence[bytes]) -> bytes:
+def joined(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
     """Several copies of a record as one. Raises `msgspec.DecodeError`."""
     if len(bodies) == 1:
         return bodies[0]
@@ -160,7 +166,7 @@ def joined(bodies: Sequence[bytes]) -> bytes:
     counting = [body for body, register in zip(bodies, registers, strict=True) if register in found]
     if ballot_of(found[0]) != NO_BALLOT:
         return counting[0]
-    return encode_record(reduce(sync, map(decode_record, counting)))
+    return encode_record(reduce(merge, map(decode_record, counting)))
 
 
 def ballot_of(record: Record | None) -> Ballot:

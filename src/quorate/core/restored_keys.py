@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Literal
 
 from quorate.core.causality.version_vectors import descends
-from quorate.core.record import Record
+from quorate.core.pages.layout import are_paged, paged_in
+from quorate.core.record import Cells, Record
 from quorate.core.store import GetResult, got
 
 Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
@@ -21,9 +22,18 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
         return "deleted_since"
     if backed_up.collection is not None:
         cells = () if found.collection is None else found.collection.cells
-        shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
+        if are_paged(cells) or backed_up.collection.is_paged:  # Comparing the members would read every page.
+            shown = not _writers(cells).isdisjoint(_writers(backed_up.collection.cells))
+        else:
+            shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
         if backed_up.context.marks and found.context.marks:  # A counter, to which others may have added.
             shown = shown or descends(found.context.clock, record.clock)
     return "restored" if shown else "written_since"
+
+
+def _writers(cells: Cells) -> set[int]:
+    if are_paged(cells):
+        return {actor for actor, _, _ in paged_in(cells[0]).writers}
+    return {cell.actor for cell in cells}

@@ -1,8 +1,7 @@
-"""A sorted set as readers see it: by name, which is how cells are stored, and by score, which is worked out.
+"""A sorted set as readers see it: by name and by score.
 
-The order of a large one is remembered, and then follows the changes of its cells.
-
-Rejected: storing the order by score. Scores merge, so each replica would have to sort again after every merge.
+A paged one stores both orders. For others the order by score is computed. Large ones from feature level 1 keep it in a
+cache until a write pages them.
 """
 
 from __future__ import annotations
@@ -12,7 +11,11 @@ from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from quorate.core.causality.cells import differences
-from quorate.core.cells import SET, SORTED_SET, cells_of, lone_scores, value_of, values
+from quorate.core.cells import SET, SORTED_SET, lone_scores, value_of, values
+from quorate.core.keyspace import prefix_end
+from quorate.core.pages import tree
+from quorate.core.pages.layout import entry_in, order_key
+from quorate.core.pages.members import Members, PagedMembers, bounded
 from quorate.core.record_types import Cells
 
 Entry = tuple[float, bytes]
@@ -33,10 +36,11 @@ class Place(NamedTuple):
 class SortedSet:
     """A sorted set; or a set, whose members all have the score 1, as in Redis."""
 
-    __slots__ = ("_ranked", "cells")
+    __slots__ = ("_members", "_ranked", "cells")
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
+        self._members = Members(cells)
         self._ranked: list[Entry] | None = None
 
     @property
@@ -70,7 +74,7 @@ class SortedSet:
         return _entries(self.cells)
 
     def score(self, member: bytes) -> float | None:
-        found = cells_of(self.cells, SORTED_SET + member)
+        found = self._members.named(SORTED_SET + member)
         return _number(value_of(found)) if found else None
 
     def rank(self, member: bytes) -> int | None:
@@ -78,24 +82,50 @@ class SortedSet:
         score = self.score(member)
         return None if score is None else bisect_left(self.ranked, (score, member))
 
-    def between_scores(self, low: Place, high: Place) -> list[Entry]:
-        ranked = self.ranked
-        begin, end = [
-            (bisect_right if place.after else bisect_left)(ranked, place.value, key=_score) for place in (low, high)
-        ]
-        return ranked[begin:end]
+    def __len__(self) -> int:
+        return len(self._members if self._ranked is None else self._ranked)
 
-    def between_names(self, low: Place, high: Place) -> list[Entry]:
-        """By name, whatever their scores are."""
-        begin, end = [self._index(place) for place in (low, high)]
-        return _entries(self.cells[begin:end])
+    def by_rank(self, begin: int, end: int) -> list[Entry]:
+        """Those with 0 ≤ begin ≤ rank < end."""
+        return self.ranked[begin:end]
 
-    def _index(self, place: Place) -> int:
+    def by_name(self, begin: int, end: int) -> list[Entry]:
+        """The same in the order of the names."""
+        return _entries(self._members.slice(begin, end))
+
+    def score_index(self, place: Place) -> int:
+        return (bisect_right if place.after else bisect_left)(self.ranked, place.value, key=_score)
+
+    def name_index(self, place: Place) -> int:
         if place.value is None:
-            return len(self.cells)
+            return len(self)
         assert isinstance(place.value, bytes)
-        find = bisect_right if place.after else bisect_left
-        return find(self.cells, SORTED_SET + place.value, key=_name)
+        return self._members.index(SORTED_SET + place.value + (b"\0" if place.after else b""))
+
+
+class PagedSortedSet(SortedSet):
+    """It has no `cells`, and so no `ranked` and no `entries`. Every method may raise `PagesMissing`."""
+
+    __slots__ = ("_paged",)
+
+    def __init__(self, members: PagedMembers) -> None:
+        super().__init__(())
+        self._members = self._paged = members
+
+    def rank(self, member: bytes) -> int | None:
+        score = self.score(member)
+        return None if score is None else self._index(order_key(score, member))
+
+    def by_rank(self, begin: int, end: int) -> list[Entry]:
+        return list(map(entry_in, bounded(tree.between(self._paged.pages, self._paged.shown.order, begin, end))))
+
+    def score_index(self, place: Place) -> int:
+        assert isinstance(place.value, float)
+        key = order_key(place.value)
+        return self._index(prefix_end(key) if place.after else key)
+
+    def _index(self, key: bytes) -> int:
+        return tree.index(self._paged.pages, self._paged.shown.order, key)
 
 
 def _entries(cells: Cells) -> list[Entry]:

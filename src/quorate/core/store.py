@@ -15,14 +15,26 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import TTL_S_MAX, BucketProperties
 from quorate.core.causality.dotted_version_vectors import context_of, kind_of, live_siblings, own_expiry_ms
-from quorate.core.cells import COUNTER, EXPIRY, LATEST, cells_of, cells_of_type, latest_time, shown_type, with_counter
+from quorate.core.cells import (
+    COUNTER,
+    EXPIRY,
+    LATEST,
+    MARK,
+    cells_of,
+    cells_of_type,
+    latest_time,
+    shown_type,
+    with_counter,
+)
 from quorate.core.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
+from quorate.core.pages.layout import hidden_before
+from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
-from quorate.core.record_types import Lifetime, Step
+from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step
 from quorate.core.ring.ring import Ring
 from quorate.core.sums import counter_marks, counting_marks, marks_for, without_marked
 from quorate.core.transactions import Transactions
@@ -129,6 +141,15 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """HLC time of the last change."""
     kind: Count = VALUE
     """As a sibling's: it tells where the lifetime comes from."""
+    hidden_before: Count = 0
+    """If it is paged: cells from before this HLC time have expired."""
+    marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
+    """If it is paged: what readers subtract from its sums (`core.sums`)."""
+
+    @property
+    def is_paged(self) -> bool:
+        """Then its only cell stands for pages, and tells only the type. `data.types.cells.look` reads the members."""
+        return type(self.cells[0].value) is Paged
 
 
 class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
@@ -160,10 +181,13 @@ def got(record: Record | None, name: int, now_ms: int) -> GetResult:
     if not record.cells:
         return GetResult(context_of(record, name), live_siblings(record, now_ms))
     found = generation_of(record, now_ms)
-    cells = without_marked(found.cells, counting_marks(record.cells, found.since))
+    marks = counting_marks(record.cells, found.since)
+    cells = without_marked(found.cells, marks)
     shown, kind = shown_type(found.siblings, cells), kind_of(found.expiry_ms, found.own)
     if shown not in (b"", COUNTER):
         collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
+        if collection.is_paged:
+            collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
         return GetResult(context_of(record, name), [], collection)
     siblings = with_counter(found.siblings, cells)
     if found.since or siblings is not found.siblings or found.expiry_ms:
@@ -184,10 +208,14 @@ def record_of(found: GetResult) -> Record | None:
     if collection is None:
         return Record(clock, found.siblings[-1:]) if found.siblings else None
     own = found.own_expiry_ms >= 0
-    lifetime = Lifetime(0, collection.expiry_ms, own)
+    lifetime = Lifetime(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
     names = (LATEST, EXPIRY) if own else (LATEST,)
     heads = tuple([Cell(name, *collection.cells[0].dot, collection.time, lifetime) for name in names])
-    return Record(clock, [], heads + collection.cells)
+    marks = [
+        Cell(MARK + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
+        for place, mark in enumerate(collection.marks)
+    ]
+    return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.cells)  # noqa: RUF005
 
 
 class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
@@ -324,6 +352,14 @@ class KeyStore(Protocol):
     def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None: ...
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
+
+    def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        """The pages of a key that this node has."""
+        ...
+
+    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        """Add the missing pages to their set, from other nodes."""
+        ...
 
     def transactions(self) -> Transactions | None:
         """How to change several keys together. None: the cluster is at feature level 1."""

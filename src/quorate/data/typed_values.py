@@ -60,6 +60,7 @@ def siblings_of(result: GetResult) -> list[Sibling]:
 
 
 def _as_sibling(collection: Collection) -> Sibling:
+    assert not collection.is_paged, "`data.paged_reads.whole` reads its members"
     kind = collection.cells[0].name[:1]
     document: Any
     if kind == HYPERLOGLOG:

@@ -16,10 +16,11 @@ from quorate import __version__
 from quorate.core import messages
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import CallerError, PeerError, StorageError
-from quorate.core.keyspace import check_bucket_name, check_key
+from quorate.core.keyspace import check_bucket_name, check_key, storage_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Contested, PartialWrite
+from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
 from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest
@@ -30,6 +31,7 @@ from quorate.node.healing.filling import Filling
 from quorate.node.healing.handoff import Handoff
 from quorate.node.healing.held_keys import HeldKeys
 from quorate.node.healing.missed_collections import MissedCollections
+from quorate.node.healing.page_collector import PageCollector
 from quorate.node.healing.repair import Repair
 from quorate.node.healing.restoring import Restoring
 from quorate.node.healing.sweep import Sweep
@@ -40,6 +42,7 @@ from quorate.node.peers.health import Health
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.known_incarnations import Incarnations
 from quorate.node.peers.newcomers import Newcomers
+from quorate.node.peers.page_transfer import PageTransfer
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.ports import Ports
@@ -139,6 +142,7 @@ class Node:
             self.filling.restore()
             self.missed.start()
             self.register_votes.start()
+            self.page_collector.start()
         except StorageError as error:
             self.on_disk_failed(error)
         self.ring_service.start()
@@ -157,6 +161,7 @@ class Node:
         self._stopped = True
         self.anti_entropy.stop()
         self.sweep.stop()
+        self.page_collector.stop()
         self.ring_service.conversion.stop()
         self.missed.stop()
         self.storage.commits.flush()
@@ -210,6 +215,7 @@ class Node:
             self.peers.disconnected.setdefault(member, now_ms)
         self.introductions.on_disconnected(member)
         self.handoff.on_disconnected(member)
+        self.page_transfer.on_disconnected(member)
         self.peers.detector.on_disconnected(member, now_ms)
         self.peers.requests.on_disconnected(member)
 
@@ -228,6 +234,13 @@ class Node:
 
     def transactions(self) -> Committer | None:
         return self._committer if self.view.metadata.level > 1 else None
+
+    def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
+        return self.storage.pages.of(storage_key(partition, self.view.bucket_generations.live(bucket), key))
+
+    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        self.page_transfer.read(missing, reply)
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         Listing(self.coordinator, self.replica, request, reply).start()
@@ -402,7 +415,12 @@ class Node:
             ring_service.out_of_touch,
             self.readiness.lacking,
         )
+        self._make_pages()
         self._stopped = False
+
+    def _make_pages(self) -> None:
+        self.page_transfer = PageTransfer(self.ports, self.fence, self.view, self.peers, self.storage.pages)
+        self.page_collector = PageCollector(self.ports, self.fence, self.load, self.storage, self.page_transfer)
 
     def _make_transactions(self) -> None:
         self.backup_pause = BackupPause(self.ports, self.storage.registers)

@@ -16,6 +16,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     clients_held_bytes_max: int = limits.CLIENTS_HELD_BYTES_MAX
     whole_record_bytes_max: int = 512
     """Of a larger record, replicas get only what has changed."""
+    page_fanout: int = 0
+    """The average number of rows in a page of a large collection; 0: collections are not paged."""
     record_cache_bytes: int = 64 * limits.MIB
     disk_free_fraction_min: float = 0.02
     """Below this share of free disk the node stops accepting writes, and says so."""

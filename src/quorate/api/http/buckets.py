@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 from aiohttp import web
 
@@ -24,6 +26,7 @@ from quorate.core.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.core.causality.context import encode_context
 from quorate.core.keyspace import check_tag
 from quorate.core.store import KeysRequest
+from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
 
 
@@ -91,6 +94,7 @@ async def get_range(call: Call) -> web.StreamResponse:
     page = await call.perform(lambda session: session.keys(request))
     entries = [RangeEntry(name_of(key)) for key in page.keys]
     if request.values:
+        page = await call.perform(partial(paged_reads.with_whole_values, bucket=bucket, page=page))
         entries = [
             RangeEntry(name_of(key), encode_context(result.context), documents_of(siblings_of(result)))
             for key, result in zip(page.keys, page.results, strict=True)

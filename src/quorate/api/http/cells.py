@@ -18,16 +18,17 @@ from quorate.api.http.conditions import refuse_conditions
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS, send
 from quorate.core.cells import (
+    COUNTER,
     HASH,
     SET,
     SORTED_SET,
-    cells_of,
     score_of,
     value_of,
     wrong_type,
 )
 from quorate.core.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
-from quorate.core.record_types import CellValue
+from quorate.core.record_types import Cells, CellValue
+from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET, expiry_after
 from quorate.data.session import Operation, Session
 from quorate.data.types import cells, counters, hashes, sorted_sets
@@ -37,14 +38,18 @@ _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
 
 async def get_cell(call: Call) -> web.StreamResponse:
-    result = await call.perform(lambda session: session.get(call.key))
-    if result.siblings:
+    async def read(session: Session) -> tuple[bytes, Cells]:
+        result = await session.get(call.key)
+        if result.collection is None:
+            return COUNTER if result.siblings else _kind(call), ()
+        kind = result.collection.cells[0].name[:1]
+        return kind, await paged_reads.look(session, call.key, result, lambda one: one.named(kind + call.path["cell"]))
+
+    kind, found = await call.perform(read)
+    if kind == COUNTER:
         raise Problem("wrong-type", "the key holds a plain value, which has no cells: GET the key itself")
-    held = () if result.collection is None else result.collection.cells
-    kind = held[0].name[:1] if held else _kind(call)
     if "type" in call.options and kind != _kind(call):
         raise Problem("wrong-type", wrong_type(kind, _kind(call)))
-    found = cells_of(held, kind + call.path["cell"])
     if not found:
         raise Problem("not-found", "the key holds no such cell")
     return await _answer(call, value_of(found))

@@ -22,6 +22,7 @@ from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import answer
 from quorate.core.causality.context import encode_context
 from quorate.core.store import PutRequest
+from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET
 from quorate.data.typed_values import is_typed, typed_put
 
@@ -29,7 +30,7 @@ _NO_BODY_MAX = 64 * 1024
 
 
 async def get_value(call: Call) -> web.StreamResponse:
-    return await answer(call, await call.perform(lambda session: session.get(call.key)))
+    return await answer(call, await call.perform(lambda session: paged_reads.get_whole(session, call.key)))
 
 
 async def put_value(call: Call) -> web.StreamResponse:
@@ -55,7 +56,7 @@ async def delete_value(call: Call) -> web.StreamResponse:
 async def _put(call: Call, request: PutRequest) -> web.StreamResponse:
     if request.operation and "Quorate-Retry-Age" in call.options:
         request = replace(request, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
-    result = await call.perform(lambda session: session.put(request))
+    result = await call.perform(lambda session: paged_reads.put(session, request))
     if not result.done and result.before is not None:
         return await unmet(call, result.before)
     if "return" in call.options:

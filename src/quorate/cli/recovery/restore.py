@@ -11,9 +11,10 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,6 +41,7 @@ from quorate.core.limits import (
     RESTORE_BATCH_BYTES_MAX,
     RESTORE_BATCH_RECORDS_MAX,
 )
+from quorate.core.pages.layout import roots_in
 from quorate.server.backups.parts import Backup, chosen_backup
 from quorate.server.backups.reader import BackupReader
 
@@ -218,9 +220,10 @@ class _Loader:
         with progress_bar(self.reader.partitions, time_left=True) as show_bar:
 
             async def work() -> None:
-                for command, bucket, count in batches:
-                    send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
-                    self.outcomes.update(json.loads(await self._patience.call(send)))
+                for commands, count in batches:
+                    for command, bucket in commands:
+                        send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
+                        self.outcomes.update(json.loads(await self._patience.call(send)))
                     self.count += count
                     rate = self.count / max(0.001, time.monotonic() - self._began)
                     show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
@@ -228,31 +231,57 @@ class _Loader:
             async with ClusterAccess(node, password, self._patience.attempt_ms) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
 
-    def _batches(self) -> Iterator[tuple[Command, bytes, int]]:
-        """(command, a bucket in it, number of records)"""
-        arguments: list[bytes] = []
-        size = 0
+    def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int]]:
+        """Commands to send one after the other, each with a bucket in it, and the number of their records."""
+        batch = _Batch()
         for stored_key, body in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
+            name = canonical_name(self._target or bucket, key)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
-                continue
-            if arguments and (
-                size + len(body) > RESTORE_BATCH_BYTES_MAX or len(arguments) >= 2 * RESTORE_BATCH_RECORDS_MAX
-            ):
-                yield _command(arguments)
-                arguments, size = [], 0
-            arguments += [canonical_name(self._target or bucket, key), body]
-            size += len(body)
-        if arguments:
-            yield _command(arguments)
+            elif roots_in(body):
+                yield _with_pages(name, self.reader.pages(body), body), 1
+            else:
+                if not batch.has_room(body):
+                    yield [batch.command()], batch.count
+                    batch = _Batch()
+                batch.add(name, body)
+        if batch.count:
+            yield [batch.command()], batch.count
 
 
-def _command(arguments: list[bytes]) -> tuple[Command, bytes, int]:
-    """It goes to a replica of the first key, which most others of the batch have in common."""
-    bucket, _ = split_name(arguments[0])
-    payload = encode(b"KV.RESTORE", b"RECORDS", *arguments)
-    return Command("KV.RESTORE", payload, bytes, Safety.READ, slot_of_name(arguments[0])), bucket, len(arguments) // 2
+class _Batch:
+    """The records or pages of one command."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._arguments: list[bytes] = []
+        self._size = 0
+
+    def has_room(self, body: bytes) -> bool:
+        fits = self._size + len(body) <= RESTORE_BATCH_BYTES_MAX and self.count < RESTORE_BATCH_RECORDS_MAX
+        return fits or not self.count
+
+    def add(self, name: bytes, body: bytes) -> None:
+        self._arguments += [name, body]
+        self._size += len(body)
+        self.count += 1
+
+    def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
+        """It goes to a replica of the first key, which most others of the batch have in common."""
+        first, payload = self._arguments[0], encode(b"KV.RESTORE", b"RECORDS", *self._arguments)
+        return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
+
+
+def _with_pages(name: bytes, pages: Iterator[bytes], body: bytes) -> Iterator[tuple[Command, bytes]]:
+    """One node must get all of them. `Safety.ONCE` chooses the first replica."""
+    batch = _Batch()
+    for encoded in chain(pages, [body]):
+        if not batch.has_room(encoded):
+            yield batch.command(Safety.ONCE)
+            batch = _Batch()
+        batch.add(name, encoded)
+    yield batch.command(Safety.ONCE)
 
 
 def _print(document: dict[str, Any]) -> None:

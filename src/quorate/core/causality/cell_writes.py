@@ -39,7 +39,7 @@ from quorate.core.changes import (
 )
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import holds_values
-from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX
+from quorate.core.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
 from quorate.core.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.core.record_types import Actor, Cell, Cells, CellValue, Context, Mark, Record, Sibling, StoredValue, Sum
 from quorate.core.sums import marks_for, run_of, without_marked
@@ -78,8 +78,14 @@ class CellWrite:
         now_ms: int,
         rules: Rules | None = None,
         size_bytes: int = -1,
+        beside: tuple[int, int] | None = None,
     ) -> None:
-        """`time`: an HLC time later than everything in `record`. `size_bytes`: of the encoded record; -1: not known."""
+        """`time`: an HLC time later than everything in `record`. `size_bytes`: of the encoded record; -1: not known.
+
+        `beside`: the members and bytes that are in pages, if `record` is an excerpt. None: it cannot be paged.
+        """
+        self._beside = beside or (0, 0)
+        self._limits = (CELLS_MAX, CELLS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
         self._record = record if record is not None else Record({}, [])
         self.event = event = CellEvent(self._record, actor, time, now_ms, rules or Rules())
         self._actor = actor
@@ -100,7 +106,7 @@ class CellWrite:
         """What may be added before all cells are counted again: counting takes longer than a change."""
         if size_bytes >= 0:
             count = len(self._cells)
-            self._room = (CELLS_MAX - count, CELLS_BYTES_MAX - size_bytes - _CELL_BYTES * count)
+            self._room = (self._limits[0] - count, self._limits[1] - size_bytes - _CELL_BYTES * count)
 
     @property
     def dot(self) -> tuple[Actor, int]:
@@ -430,11 +436,15 @@ class CellWrite:
         size_bytes = sum(map(len, map(_name, cells))) + _CELL_BYTES * len(cells)
         if cells and cells[-1].name[:1] not in (read.SET, read.SORTED_SET):
             size_bytes += sum([len(cell.value) for cell in cells if isinstance(cell.value, bytes)])
-        self._room = (CELLS_MAX - len(cells), CELLS_BYTES_MAX - size_bytes)
+        count, (count_max, bytes_max) = len(cells), self._limits
+        if not self.event.cleared:
+            count, size_bytes = count + self._beside[0], size_bytes + self._beside[1]
+        self._room = (count_max - count, bytes_max - size_bytes)
         if min(self._room) < 0:
+            advice = "use several keys" if count_max > CELLS_MAX else "`quorate level raise` allows more"
             raise CallerError(
-                f"a collection holds at most {CELLS_MAX} members or {CELLS_BYTES_MAX} bytes, and this one would have "
-                f"{len(cells)} and {size_bytes}; use many keys under one {{tag}}, and list them with KV.RANGE"
+                f"a collection holds at most {count_max} members or {bytes_max} bytes, and this one would have "
+                f"{count} and {size_bytes}; {advice}"
             )
 
     def result(self) -> Record:

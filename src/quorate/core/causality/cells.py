@@ -15,7 +15,7 @@ from typing import Final
 
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import MARK
-from quorate.core.record_types import Actor, Cell, Cells, Record, VersionVector
+from quorate.core.record_types import Actor, Cell, Cells, Paged, Record, VersionVector
 
 _BLOCK_CELLS: Final = 256
 """A power of 4."""
@@ -28,6 +28,7 @@ def sync_cells(left: Record, right: Record) -> Cells:
     mine, theirs = left.cells, right.cells
     if mine == theirs:
         return mine
+    assert not any(isinstance(cell.value, Paged) for cell in mine[-3:] + theirs[-3:]), "see `core.pages.merge`"
     only_mine, others = differences(mine, theirs)
     only_theirs = {place_of(cell): cell for cell in others}
     lost: list[Cell] = []

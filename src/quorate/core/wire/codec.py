@@ -27,6 +27,7 @@ from quorate.core.messages import (
     ForwardReply,
     HintedWrite,
     Message,
+    PagesPush,
     Published,
     Read,
     ReadReply,
@@ -88,6 +89,8 @@ def weigh(message: Message) -> int:
         return LIGHT_BYTES + len(message.body)
     if type(message) is HintedWrite or type(message) is FarWrite:
         return LIGHT_BYTES + len(message.body)
+    if type(message) is PagesPush:
+        return LIGHT_BYTES + 20 * len(message.sources) + sum([len(page) + 5 for page in message.pages])
     if type(message) is Published:
         return LIGHT_BYTES + len(message.message)
     if type(message) is ForwardPut:
@@ -98,6 +101,8 @@ def weigh(message: Message) -> int:
         collection = message.result.collection
         values_bytes = sum([len(one.value) for one in siblings])
         cells_bytes = 0 if collection is None else _weigh_cells(collection.cells)
+        if collection is not None and collection.is_paged:
+            cells_bytes = len(encode_messages(message))
         return LIGHT_BYTES * (1 + len(siblings)) + 18 * len(clock) + values_bytes + cells_bytes
     return LIGHT_BYTES + len(encode_messages(message))
 

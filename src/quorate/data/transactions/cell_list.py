@@ -1,4 +1,4 @@
-"""Lets a transaction edit a large collection in time that does not grow with its size.
+"""Lets a transaction edit an unpaged collection in time that does not grow with its size.
 
 Records are immutable, so each command would copy and count all cells. Instead the cells move into a list that changes
 in place, and a command is applied to an *excerpt*: a record with the lifetime, the cells that the command names, and
@@ -29,6 +29,11 @@ def edited_names(request: PutRequest) -> frozenset[bytes] | None:
     if request.condition or not request.changes or any(one.action in (CLEAR, EXCHANGE) for one in request.changes):
         return None
     return frozenset([change.name for change in request.changes if change.name != EXPIRY])
+
+
+def fits_unpaged(cells: Cells, changes: tuple[Change, ...]) -> bool:
+    """True if `changes` cannot take these cells beyond the limits of an unpaged collection."""
+    return len(cells) + len(changes) <= CELLS_MAX and _size_of(cells) + _size_of(changes) <= CELLS_BYTES_MAX
 
 
 class CellList:

@@ -6,11 +6,15 @@ lifetime exactly as if the commands had run alone.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
-from quorate.core.cells import COUNTER, EXPIRY, assigned_again, cells_of
+from quorate.core.cells import COUNTER, EXPIRY, assigned_again
 from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
-from quorate.core.limits import CHANGES_MAX
+from quorate.core.errors import CallerError
+from quorate.core.limits import CELLS_MAX, CHANGES_MAX
+from quorate.core.pages.members import Members, PagedMembers
+from quorate.core.pages.page_set import PageSet
 from quorate.core.record import Cells, Record
 from quorate.core.store import GetResult, PutRequest, got
 from quorate.data.keys import Key
@@ -61,14 +65,17 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     return draft._replace(record=record, written=True, changes=(edits, draft.changes))
 
 
-def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest | None:
-    """The put that changes `found` into the draft. None: there is nothing to write."""
+def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet]) -> PutRequest | None:
+    """The put that changes `found` into the draft. None: there is nothing to write.
+
+    Raises `PagesMissing`, and `CallerError` if one put cannot hold it.
+    """
     after = got(draft.whole(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms = draft.expiry_ms
     if not draft.replaced:
-        changes = _edits(draft, found, after)
+        changes = _edits(draft, _members(found, pages), _members(after, pages))
         if changes is not None:
             return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
         if expiry_ms == BUCKET:
@@ -76,11 +83,20 @@ def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int) -> PutRequest 
     if after.collection is None:
         string = after.siblings[-1]
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
-    assigned = [Change(ASSIGN, name, value) for name, value in assigned_again(after.collection.cells)]
+    members = _members(after, pages)
+    if len(members) > CELLS_MAX:
+        raise CallerError(f"a transaction changes at most {CELLS_MAX} members of one collection")
+    assigned = [Change(ASSIGN, name, value) for name, value in assigned_again(members.slice(0, len(members)))]
     return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
 
 
-def _edits(draft: Draft, found: GetResult, after: GetResult) -> list[Change] | None:
+def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
+    if found.collection is None:
+        return Members()
+    return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.cells)
+
+
+def _edits(draft: Draft, before: Members, after: Members) -> list[Change] | None:
     """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
     changes: list[Change] = []
     trail = draft.changes
@@ -91,18 +107,18 @@ def _edits(draft: Draft, found: GetResult, after: GetResult) -> list[Change] | N
     names = {change.name for change in changes} - {COUNTER}
     if len(names) + len(additions) >= CHANGES_MAX:
         return None
-    if after.collection is not None:
-        cells, before = after.collection.cells, () if found.collection is None else found.collection.cells
-        if names and not any(cells_of(before, name) or cells_of(cells, name) for name in names):
+    if after:
+        ordered = sorted(names)
+        written = after.all_named(ordered)
+        if names and not any(written) and not any(before.all_named(ordered)):
             # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
-            return [Change(ASSIGN, *next(assigned_again(cells)))]
-        return [_cell_change(cells, name) for name in sorted(names)]
+            return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
+        return [_cell_change(cells, name) for name, cells in zip(ordered, written, strict=True)]
     # On a node of an older release, an expiry beside additions would miss the number that they are added to.
     return None if additions and draft.expiry_ms != BUCKET else additions
 
 
-def _cell_change(cells: Cells, name: bytes) -> Change:
-    found = cells_of(cells, name)
+def _cell_change(found: Cells, name: bytes) -> Change:
     return Change(ASSIGN, *next(assigned_again(found))) if found else Change(REMOVE, name)
 
 

@@ -7,7 +7,7 @@ key that many clients change takes one write for all of them.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from math import inf
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
@@ -21,7 +21,7 @@ from quorate.data.keys import Key, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
-from quorate.data.transactions.workspace import Workspace
+from quorate.data.transactions.workspace import Fetched, Workspace
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)
@@ -160,8 +160,7 @@ class _Batch:
             reads = reads or await self._read()
             if any(reads[key].context.clock != seen.clock for key, seen in self._watched.items()):
                 return [WatchedKeyChanged()]
-            workspace = self._workspace(reads)
-            outcomes = await self._run_bodies(workspace)
+            workspace, outcomes = await self._run_with_pages(reads)
             reads = None
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
@@ -199,7 +198,21 @@ class _Batch:
         self._hold(-self._held_bytes)
         return dict(zip(self._keys, await for_each(self._session, self._keys, read), strict=True))
 
-    def _workspace(self, reads: dict[Key, GetResult]) -> Workspace:
+    async def _run_with_pages(self, reads: dict[Key, GetResult]) -> tuple[Workspace, list[Any]]:
+        """Run the bodies on what was read, and again whenever they lack pages that this node has to fetch."""
+        fetched = Fetched(self._database.random)
+        while True:
+            workspace = self._workspace(reads, fetched)
+            outcomes = await self._run_bodies(workspace)
+            if workspace.missing_keys or workspace.missing_listings or not workspace.lacks_pages():
+                return workspace, outcomes
+            for missing in {one.pages.key: one for one in reversed(workspace.missing_pages)}.values():
+                failure = await steps.Wait[Failure | None](partial(self._session.store.fetch_pages, missing))
+                if failure is not None:
+                    raise Failed(failure)
+            self._attempts.begin()
+
+    def _workspace(self, reads: dict[Key, GetResult], fetched: Fetched) -> Workspace:
         database = self._database
         if len(reads) == 1 and self._attempts.transactions is None:
             ((key, found),) = reads.items()
@@ -210,7 +223,7 @@ class _Batch:
             # Only a key's proposer decides its expiry. This node's clock may be ahead.
             expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
             now_ms = min([now_ms, *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
-        workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces)
+        workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces, fetched)
         workspace.watched = self._watched
         return workspace
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -18,7 +19,11 @@ from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
+from quorate.core.errors import StorageError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.limits import PAGE_FANOUT
+from quorate.core.pages.layout import is_paged, roots_of
+from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.record import Actor, Cell, Context, Record
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import (
@@ -35,8 +40,9 @@ from quorate.core.store import (
     got,
     record_of,
 )
+from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names
+from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
 from quorate.data.transactions.drafts import Draft, put_of, recorded
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -44,6 +50,22 @@ Lister = Callable[[], Awaitable[list[bytes]]]
 
 _NO_MEMBER: Final = (1 << 16) - 1
 _EPOCHS: Final = 1 << 48
+_MADE_PAGES_MIN: Final = 4_096
+_RUNS_AGAIN: Final = Failure("unavailable", "the transaction runs again, with the pages that it lacks")
+
+
+def _disk_failed(error: StorageError) -> Failure:
+    return Failure("unavailable", f"this node's disk failed: {error}")
+
+
+class Fetched:
+    """What runs of a transaction share while they differ only in the pages that they have."""
+
+    def __init__(self, random: Callable[[], float]) -> None:
+        self.random = random
+        self.pages: dict[Key, PageSet] = {}
+        self.draws: list[float] = []
+        """The next run has to choose the same random members, or it would lack other pages."""
 
 
 class Workspace:
@@ -56,6 +78,7 @@ class Workspace:
         listings: Mapping[Hashable, list[bytes]],
         now_ms: int,
         number: int,
+        fetched: Fetched | None = None,
     ) -> None:
         """`number` differs for each workspace: caches must not confuse the cells that two of them have written."""
         self.reads = reads
@@ -66,6 +89,13 @@ class Workspace:
         """The same for listings."""
         self.after_commit: list[Callable[[], object]] = []
         """Effects outside the store, such as messages. They are called only if this attempt commits."""
+        self.missing_pages: list[PagesMissing] = []
+        """The same for pages, but the keys are not read again."""
+        self._fetched = fetched or Fetched(lambda: 0.0)
+        self._draws = 0
+        self._writes: list[PutRequest] | None = None
+        self._pages: dict[Key, PageSet] = {}
+        self._made_max = _MADE_PAGES_MIN
         self._store = store
         self._listings = listings
         self._now_ms = now_ms
@@ -76,11 +106,25 @@ class Workspace:
         self._savepoints: list[dict[Key, Draft]] = []
 
     def writes(self) -> list[PutRequest]:
-        """One put for each changed key, on condition that the key is still as it was read."""
+        """One put for each changed key, on condition that the key is still as it was read. Raises `CallerError`."""
+        return self._puts() if self._writes is None else self._writes
+
+    def lacks_pages(self) -> bool:
+        """Ask when all commands have run. True if they, or their `writes`, need pages that have to be fetched."""
+        try:
+            if self._pages and not self.missing_pages:
+                self._writes = self._puts()
+        except PagesMissing as missing:
+            self.missing_pages.append(missing)
+        except StorageError as error:
+            raise Failed(_disk_failed(error)) from error
+        return bool(self.missing_pages)
+
+    def _puts(self) -> list[PutRequest]:
         puts = []
         for key, draft in self._drafts.items():
             found = self.reads[key]
-            if draft.written and (put := put_of(key, draft, found, self._now_ms)):
+            if draft.written and (put := put_of(key, draft, found, self._now_ms, partial(self.pages, *key))):
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
         return puts
 
@@ -92,6 +136,13 @@ class Workspace:
         """The cells of a large collection that is being edited, else none. Not a copy: the next put changes them."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.cell_list is None else draft.cell_list.cells
+
+    def random(self) -> float:
+        draws = self._fetched.draws
+        if self._draws == len(draws):
+            draws.append(self._fetched.random())
+        self._draws += 1
+        return draws[self._draws - 1]
 
     def has_written_other_than(self, key: Key) -> bool:
         return any(draft.written for other, draft in self._drafts.items() if other != key)
@@ -150,6 +201,18 @@ class Workspace:
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         reply(Failure("caller", "a transaction cannot list keys"))
 
+    def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        name, shared = (bucket, key), self._fetched.pages
+        if name not in self._pages:
+            pages = self._pages[name] = shared[name] = shared.get(name) or self._store.pages(bucket, key)
+            collection = self.reads[name].collection
+            pages.roots, pages.made = [] if collection is None else roots_of(collection.cells), {}
+        return self._pages[name]
+
+    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        self.missing_pages.append(missing)
+        reply(_RUNS_AGAIN)
+
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return self._store.bucket_properties(bucket)
 
@@ -180,7 +243,13 @@ class Workspace:
             record = record_of(self.reads[key])
             # The key may have expired since it was read.
             draft = self._drafts[key] = Draft(record, replaced=not got(record, 0, self._now_ms).found)
-        return self._get(draft, request) if isinstance(request, GetRequest) else self._put(draft, request)
+        try:
+            return self._get(draft, request) if isinstance(request, GetRequest) else self._put(draft, request)
+        except PagesMissing as missing:
+            self.missing_pages.append(missing)
+            return _RUNS_AGAIN
+        except StorageError as error:
+            return _disk_failed(error)
 
     def _get(self, draft: Draft, request: GetRequest) -> Any:
         found = self._value_of(request, draft.record).apply(request)
@@ -196,12 +265,12 @@ class Workspace:
             before.cell_list,
         )
         if names is not None and record is not None and cells is None and len(record.cells) >= CELLS_MIN:
-            cells = CellList(record)
+            cells = None if is_paged(record) else CellList(record)
         if names is not None and record is not None and cells is not None and cells.can_edit(request, names):
             record = cells.excerpt(record, names)
         else:
             record, cells = before.whole(), None
-        value = self._value_of(request, record)
+        value = self._value_of(request, record, may_page=cells is None and bool(request.changes))
         result = value.apply(request)
         if value.dot is None:
             if cells is not None and before.cell_list is None:  # The same value, so the list is not made again.
@@ -213,11 +282,31 @@ class Workspace:
             cells.take_edits(value.record, names)
         draft = before._replace(cell_list=cells, edits=0 if cells is None else cells.edits)
         self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
+        if len(value.pages.made) > self._made_max:
+            self._forget_replaced_pages(key)
         return result
 
-    def _value_of(self, request: GetRequest | PutRequest, record: Record | None) -> RegisterValue:
-        ttl_ms = 1000 * self.bucket_properties(request.bucket).ttl
-        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, FEATURE_LEVEL_MAX)
+    def _forget_replaced_pages(self, key: Key) -> None:
+        """Each write makes a few pages, and a script may write very often."""
+        drafts = [held[key] for held in (self._drafts, *self._savepoints) if key in held]
+        pages = self._pages[key]
+        pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.cells)])
+        self._made_max = max(self._made_max, 2 * len(pages.made))
+
+    def _value_of(
+        self, request: GetRequest | PutRequest, record: Record | None, may_page: bool = False
+    ) -> RegisterValue:
+        ttl_ms, pages = 1000 * self.bucket_properties(request.bucket).ttl, None
+        if may_page and isinstance(request, PutRequest) and self._needs_pages(record, request):
+            pages = self.pages(request.bucket, request.key)
+        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, FEATURE_LEVEL_MAX, pages, PAGE_FANOUT)
+
+    def _needs_pages(self, record: Record | None, request: PutRequest) -> bool:
+        """A copy stays unpaged, which is faster, unless it may exceed the limits of unpaged collections."""
+        if is_paged(record):
+            return True
+        cells = () if record is None else record.cells
+        return self._store.transactions() is not None and not fits_unpaged(cells, request.changes)
 
     def _next_event(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)

@@ -5,21 +5,33 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from operator import attrgetter
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, TypeVar
 
-from quorate.core.cells import COUNTER, EXPIRY, cells_of, value_of
+from xxhash import xxh3_64_intdigest
+
+from quorate.core.cells import COUNTER, EXPIRY, value_of
 from quorate.core.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX, CELLS_MAX, COMMAND_BYTES_MAX
+from quorate.core.limits import (
+    CELL_NAME_BYTES_MAX,
+    CELLS_BYTES_MAX,
+    CELLS_MAX,
+    CHANGES_MAX,
+    COLLECTION_READ_BYTES_MAX,
+    COMMAND_BYTES_MAX,
+)
+from quorate.core.pages import layout
+from quorate.core.pages.members import TOO_MUCH, Members
 from quorate.core.record_types import Cells, CellValue
 from quorate.core.store import Failure, GetResult, LifetimeRequest, PutRequest
+from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
+
+T = TypeVar("T")
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
 
@@ -29,20 +41,33 @@ Member = tuple[bytes, CellValue]
 # Reading.
 
 
-def of_type(found: GetResult, kinds: bytes) -> Cells:
-    """The cells of a key that must be absent or have one of these types. `COUNTER` stands for strings."""
-    cells = () if found.collection is None else found.collection.cells
-    if found.found and (cells[0].name[:1] if cells else COUNTER) not in kinds:
+def check_type(found: GetResult, kinds: bytes) -> None:
+    """The key must be absent or have one of these types. `COUNTER` stands for strings."""
+    if found.found and (COUNTER if found.collection is None else found.collection.cells[0].name[:1]) not in kinds:
         raise Failed(WRONG_TYPE)
-    return cells
+
+
+async def look(
+    session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool = False
+) -> T:
+    """What `reader` finds in a collection. It costs what `reader` touches.
+
+    `reader` runs again whenever pages had to be fetched, so it must have no effects, and must not keep its argument.
+    """
+    found = await (session.get_before_write(key) if before_write else session.get(key))
+    check_type(found, kinds)
+    return await paged_reads.look(session, key, found, reader)
 
 
 async def read(session: Session, key: Key, kinds: bytes) -> Cells:
-    return of_type(await session.get(key), kinds)
+    """All cells. Prefer `look`."""
+    return await _all_cells(session, key, await session.get(key), kinds)
 
 
-async def read_before_write(session: Session, key: Key, kinds: bytes) -> Cells:
-    return of_type(await session.get_before_write(key), kinds)
+async def _all_cells(session: Session, key: Key, found: GetResult, kinds: bytes) -> Cells:
+    check_type(found, kinds)
+    collection = (await paged_reads.whole(session, key, found)).collection
+    return () if collection is None else collection.cells
 
 
 async def read_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[Cells]:
@@ -59,12 +84,14 @@ async def read_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[
         results[key] = found
 
     await many_keys.read_all(session, keys, take)
-    return [of_type(results[key], kinds) for key in keys]
+    if total_bytes + sum(map(paged_reads.size_in_pages, results.values())) > COMMAND_BYTES_MAX:
+        raise CallerError(f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer")
+    found = {key: await _all_cells(session, key, results[key], kinds) for key in dict.fromkeys(keys)}
+    return [found[key] for key in keys]
 
 
 async def count(session: Session, key: Key, kind: bytes) -> int:
-    """The number of members. Concurrent writes may have left several cells for one."""
-    return len({cell.name for cell in await read(session, key, kind)})
+    return await look(session, key, kind, len)
 
 
 async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> int:
@@ -73,52 +100,69 @@ async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> i
     return len(set.intersection(*[{cell.name[1:] for cell in cells} for cells in found]))
 
 
+async def named(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[Cells]:
+    """The cells of each of these members."""
+    names = [kind + member for member in members]
+    return await look(session, key, kind, lambda found: found.all_named(names))
+
+
 async def contains(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[bool]:
-    cells = await read(session, key, kind)
-    return [bool(cells_of(cells, kind + member)) for member in members]
+    return list(map(bool, await named(session, key, kind, members)))
 
 
 async def random_members(session: Session, key: Key, kind: bytes, count: int) -> list[Member]:
     """Up to `count` different members. If `count` is negative, exactly that many, with repetitions."""
-    cells = await read(session, key, kind)
-    names = random_names(session, cells, count)
-    values = {name: value_of(cells_of(cells, name)) for name in dict.fromkeys(names)}
-    return [(name[1:], values[name]) for name in names]
+    choose = sampler(session)
+    found = await look(session, key, kind, lambda members: choose(members, count))
+    return [(cells[0].name[1:], value_of(cells)) for cells in found]
 
 
-def random_names(session: Session, cells: Cells, count: int) -> list[bytes]:
-    """As `random_members`, but the names of cells."""
-    random = session.database.random
-    if not cells:
-        return []
+def sampler(session: Session) -> Callable[[Members, int], list[Cells]]:
+    """A function that chooses as `random_members` does. It chooses the same each time, so a `look` can repeat it."""
+    seed = (session.database.random if session.workspace is None else session.workspace.random)()
+
+    def choose(members: Members, count: int) -> list[Cells]:
+        places = _random_places(seed, len(members), count)
+        found: dict[int, Cells] = {}
+        size_bytes = 0
+        for place in sorted(set(places)):
+            found[place] = members.slice(place, place + 1)
+            size_bytes += layout.size_of(found[place])
+            if size_bytes > COLLECTION_READ_BYTES_MAX:
+                raise CallerError(TOO_MUCH)
+        return [found[place] for place in places]
+
+    return choose
+
+
+def _random_places(seed: float, size: int, count: int) -> list[int]:
+    if not size or count >= size:
+        return list(range(size))
     if abs(count) == 1:
-        return [cells[int(random() * len(cells))].name]
-    names = list(dict.fromkeys([cell.name for cell in cells]))
+        return [int(seed * size)]
+    draws = [xxh3_64_intdigest(b"%d" % number, int(seed * 2**53)) for number in range(abs(count))]
     if count < 0:
-        return [names[int(random() * len(names))] for _ in range(-count)]
-    if count < len(names):
-        for place in range(count):  # The first steps of a Fisher-Yates shuffle.
-            other = place + int(random() * (len(names) - place))
-            names[place], names[other] = names[other], names[place]
-    return names[:count]
+        return [draw % size for draw in draws]
+    moved: dict[int, int] = {}
+    for place, draw in enumerate(draws):  # The first steps of a Fisher-Yates shuffle.
+        other = place + draw % (size - place)
+        moved[place], moved[other] = moved.get(other, other), moved.get(place, place)
+    return [moved[place] for place in range(count)]
 
 
 async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int) -> tuple[Cells, bytes]:
-    """About `count` cells that follow the name `after`, and the `after` of the next page (empty: there is none).
+    """The cells of `count` members that follow the name `after`, and the `after` of the next page (empty: none).
 
     A member that exists from the first page to the last is found exactly once.
     """
-    cells = await read(session, key, kind)
-    begin = _end_of(cells, after) if after else 0
-    if begin + count >= len(cells):
-        return cells[begin:], b""
-    last = cells[begin + count - 1].name
-    end = _end_of(cells, last)
-    return cells[begin:end], last if end < len(cells) else b""
 
+    def reader(members: Members) -> tuple[Cells, bytes]:
+        begin = members.index(after + b"\0") if after else 0
+        end = begin + min(count, members.chunk_members())
+        cells = members.slice(begin, end)
+        return cells, cells[-1].name if end < len(members) else b""
 
-def _end_of(cells: Cells, name: bytes) -> int:
-    return bisect_left(cells, name + b"\0", key=attrgetter("name"))
+    return await look(session, key, kind, reader)
 
 
 # Writing. With an `expiry_ms`, a write also sets the key's lifetime.
@@ -152,7 +196,7 @@ async def add(
 async def replace(session: Session, key: Key, kind: bytes, members: Sequence[Member]) -> int:
     """Replace whatever the key holds by a collection. Returns the number of members."""
     if len(members) > CELLS_MAX:
-        raise CallerError(f"a collection holds at most {CELLS_MAX} members, and the result has {len(members)}")
+        raise CallerError(f"one command writes at most {CELLS_MAX} members, and the result has {len(members)}")
     await change(session, key, [*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members]])
     return len(members)
 
@@ -176,9 +220,11 @@ def check_cell_name(size: int) -> None:
 
 
 def _check_size(changes: Sequence[Change]) -> None:
+    if len(changes) > CHANGES_MAX:
+        raise CallerError(f"one command changes at most {CELLS_MAX} members, and these are {len(changes)}")
     size = 0
     for one in changes:
         check_cell_name(len(one.name) - 1)
         size += len(one.name) + (len(one.value) if isinstance(one.value, bytes) else 0)
     if size > CELLS_BYTES_MAX:
-        raise CallerError(f"a collection holds at most {CELLS_BYTES_MAX} bytes, and these are {size}")
+        raise CallerError(f"one command writes at most {CELLS_BYTES_MAX} bytes of a collection, and these are {size}")

@@ -9,9 +9,11 @@ from msgspec.structs import replace
 from quorate.core.cells import EXPIRY, LIST, TYPE_NAMES, assigned_again
 from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, Change
 from quorate.core.errors import CallerError
+from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX
+from quorate.core.pages.layout import paged_in
 from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.core.store import GetResult, PutRequest
-from quorate.data import moves
+from quorate.data import moves, paged_reads
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, NEVER, string_put
 from quorate.data.session import Session, size_of
@@ -52,6 +54,7 @@ async def _copy(session: Session, source: Key, target: Key, overwrite: bool) -> 
     found = await session.get_before_write(source)
     if not found.found:
         return False
+    found = await _whole(session, source, found)
     if overwrite or session.is_register(target):
         request = _copied(session, source, found, target)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
@@ -74,6 +77,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -
         raise CallerError("no such key")
     if source == target:
         return overwrite
+    found = await _whole(session, source, found)
     first, *others = _each_sibling(session, found, target)
     request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
@@ -86,6 +90,18 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -
     else:
         await moves.remove(session, source, found)
     return True
+
+
+async def _whole(session: Session, key: Key, found: GetResult) -> GetResult:
+    """A value that is to be written to another key. Raises `CallerError` if one write cannot hold it."""
+    if found.collection is not None and found.collection.is_paged:
+        paged = paged_in(found.collection.cells[0])
+        if paged.count > CELLS_MAX or paged.size_bytes > 2 * CELLS_BYTES_MAX:
+            raise CallerError(
+                f"COPY and RENAME take collections of at most {CELLS_MAX} members and {2 * CELLS_BYTES_MAX} bytes; "
+                "move the members in batches"
+            )
+    return await paged_reads.whole(session, key, found)
 
 
 def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:

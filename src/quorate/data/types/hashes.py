@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import cast
 
-from quorate.core.cells import HASH, cells_of, value_of, values
+from quorate.core.cells import HASH, value_of, values
 from quorate.core.changes import ADDED, IF_ABSENT
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
@@ -14,8 +14,7 @@ from quorate.data.types import cells
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
-    found = await cells.read(session, key, HASH)
-    named = [cells_of(found, HASH + field) for field in fields]
+    named = await cells.named(session, key, HASH, fields)
     return [cast(bytes, value_of(field)) if field else None for field in named]
 
 

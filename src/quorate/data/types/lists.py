@@ -11,12 +11,16 @@ A negative index counts from the end. A range includes both ends.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final, cast
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Final, TypeVar, cast
 
-from quorate.core.cells import LIST, LIST_MIDDLE, cells_of
-from quorate.core.changes import ASSIGN, REMOVE, Change
+from quorate.core.cells import EXPIRY, LIST, LIST_MIDDLE
+from quorate.core.changes import ASSIGN, DELETE, REMOVE, Change
 from quorate.core.errors import CallerError
+from quorate.core.limits import CELLS_MAX, CHANGES_MAX
+from quorate.core.pages.members import Members
+from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Cell, Cells
 from quorate.core.store import PutRequest
 from quorate.data.keys import Key, require_no_conflicts
@@ -25,35 +29,42 @@ from quorate.data.session import Failed, Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
 
+T = TypeVar("T")
+
 _PLACES_PER_MS: Final = 1 << 16
 
 
 async def length(session: Session, key: Key) -> int:
-    return (await _read_end(session, key, 0, True))[1]
+    return (await read_end(session, key, 0, True))[1]
 
 
 async def get(session: Session, key: Key, index: int) -> bytes | None:
-    found = await _read(session, key)
-    return _element(found[index]) if -len(found) <= index < len(found) else None
+    found = await _look(session, key, lambda members: _at(members, index))
+    return _element(found[0]) if found else None
 
 
 async def elements(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
-    found = await _read(session, key)
-    begin, end = _bounds(found, first, last)
-    return [_element(cell) for cell in found[begin:end]]
+    found = await _look(session, key, lambda members: members.slice(*_bounds(members, first, last)))
+    return [_element(cell) for cell in found]
 
 
-async def positions(session: Session, key: Key, element: bytes, backwards: bool, compared_max: int) -> list[int]:
-    """The indexes of `element` among the first or last `compared_max` elements (0: all)."""
-    found = await _read(session, key)
-    indexes = range(len(found))[:: -1 if backwards else 1][: compared_max or None]
-    return [index for index in indexes if found[index].value == element]
+async def positions(
+    session: Session, key: Key, element: bytes, backwards: bool, compared_max: int, found_max: int = 0
+) -> list[int]:
+    """Up to `found_max` indexes of `element` among the first or last `compared_max` elements. 0: no limit."""
+
+    def reader(members: Members) -> list[int]:
+        indexes = range(len(members))[:: -1 if backwards else 1][: compared_max or None]
+        pairs = zip(indexes, members.each(backwards), strict=False)
+        return _first((index for index, cell in pairs if cell.value == element), found_max)
+
+    return await _look(session, key, reader)
 
 
 @read_modify_write
 async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, only_existing: bool = False) -> int:
     """Add elements at one end, one after the other. Returns the new length."""
-    found, length = await _read_end(session, key, 1, left)
+    found, length = await read_end(session, key, 1, left)
     if only_existing and not found:
         return 0
     step = -1 if left else 1
@@ -65,7 +76,7 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
 @read_modify_write
 async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes] | None:
     """Remove up to `count` elements at one end. None: there is no list."""
-    taken, length = await _read_end(session, key, count, left)
+    taken, length = await read_end(session, key, count, left)
     await _write(session, key, _removed(taken))
     return [_element(cell) for cell in taken] if length else None
 
@@ -73,7 +84,7 @@ async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes]
 @read_modify_write
 async def restore(session: Session, key: Key, name: bytes, element: bytes, left: bool) -> None:
     """Undo the pop of the cell `name`. If another element has its place by now, it returns to the end that it left."""
-    if cells_of(await _read(session, key), name):
+    if await _look(session, key, lambda members: members.named(name)):
         await push(session, key, [element], left)
     else:
         await _write(session, key, [Change(ASSIGN, name, element)])
@@ -81,51 +92,80 @@ async def restore(session: Session, key: Key, name: bytes, element: bytes, left:
 
 @read_modify_write
 async def assign(session: Session, key: Key, index: int, element: bytes) -> None:
-    found = await _read(session, key)
-    if not -len(found) <= index < len(found):
-        raise CallerError("index out of range" if found else "no such key")
-    await _write(session, key, [_assigned(_place(found[index]), element)])
+    exists, found = await _look(session, key, lambda members: (bool(members), _at(members, index)))
+    if not found:
+        raise CallerError("index out of range" if exists else "no such key")
+    await _write(session, key, [_assigned(_place(found[0]), element)])
 
 
 @read_modify_write
 async def trim(session: Session, key: Key, first: int, last: int) -> None:
     """Keep only a range."""
-    found = await _read(session, key)
-    begin, end = _bounds(found, first, last)
-    await _write(session, key, _removed([*found[:begin], *found[end:]]))
+
+    def reader(members: Members) -> list[Change]:
+        (begin, end), size = _bounds(members, first, last), len(members)
+        if size - (end - begin) <= CELLS_MAX:
+            return _removed(members.slice(0, begin) + members.slice(end, size))
+        _check_count(end - begin)
+        return [*DELETE, *[Change(ASSIGN, cell.name, _element(cell)) for cell in members.slice(begin, end)]]
+
+    changes = await _look(session, key, reader)
+    if len(changes) > 1 and changes[0] == DELETE[0]:  # What stays is written again, so its lifetime must be too.
+        expiry_ms = (await session.get(key)).own_expiry_ms
+        changes += [Change(ASSIGN, EXPIRY, expiry_ms)] if expiry_ms >= 0 else []
+    await _write(session, key, changes)
 
 
 @read_modify_write
 async def remove(session: Session, key: Key, element: bytes, count: int) -> int:
     """Remove `count` equal elements: from the end if it is negative, and all if it is 0. Returns how many."""
-    found = await _read(session, key)
-    equal = [cell for cell in (found[::-1] if count < 0 else found) if cell.value == element][: abs(count) or None]
-    await _write(session, key, _removed(equal))
-    return len(equal)
+
+    def reader(members: Members) -> list[Change]:
+        equal = (Change(REMOVE, cell.name) for cell in members.each(count < 0) if cell.value == element)
+        return _first(equal, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
+
+    changes = await _look(session, key, reader)
+    _check_count(len(changes))
+    await _write(session, key, changes)
+    return len(changes)
 
 
 @read_modify_write
 async def insert(session: Session, key: Key, pivot: bytes, element: bytes, after: bool) -> int:
     """Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
-    found = await _read(session, key)
-    at = next((at for at, cell in enumerate(found) if cell.value == pivot), None)
-    if at is None:
-        return -1 if found else 0
-    following = found[at + after :]
-    place = _place(following[0]) if following else _place(found[-1]) + 1
-    moved = [element, *[_element(cell) for cell in following]]
-    await _write(session, key, [_assigned(place + at, one) for at, one in enumerate(moved)])
-    return len(found) + 1
+
+    def reader(members: Members) -> tuple[int, list[Change]]:
+        at = next((at for at, cell in enumerate(members.each()) if cell.value == pivot), None)
+        if at is None:
+            return -1 if members else 0, []
+        return len(members) + 1, _inserted(members, at + after, element)
+
+    size, changes = await _look(session, key, reader)
+    await _write(session, key, changes)
+    return size
+
+
+def _inserted(members: Members, at: int, element: bytes) -> list[Change]:
+    """Give `element` the index `at`. The elements on the shorter side move outwards by one place."""
+    size = len(members)
+    _check_count(min(at, size - at))
+    if at < size - at:
+        moved, step, inner = members.slice(0, at)[::-1], -1, members.slice(at, at + 1)[0]
+    else:
+        moved, step, inner = members.slice(at, size), 1, members.slice(at - 1, at)[0]
+    places = [_place(cell) for cell in moved]
+    places.append((places[-1] if places else _place(inner)) + step)
+    return [_assigned(place, one) for place, one in zip(places, [element, *map(_element, moved)], strict=True)]
 
 
 async def move(session: Session, source: Key, target: Key, from_left: bool, to_left: bool) -> bytes | None:
     """Move one element, and return it. None: the source is empty."""
 
     async def push_and_remove(session: Session) -> bytes | None:
-        found = await _read(session, source)
+        found, _ = await read_end(session, source, 1, from_left)
         if not found:
             return None
-        cell = found[0 if from_left else -1]
+        cell = found[0]
         # Push first: a list that is rotated must not be empty in between, or it would lose its lifetime.
         await push(session, target, [_element(cell)], to_left)
         await _write(session, source, _removed([cell]))
@@ -161,19 +201,38 @@ def require_order(session: Session, keys: Sequence[Key]) -> None:
     require_no_conflicts(session.store, keys, "lists need", "their elements need one order on all nodes")
 
 
-async def _read(session: Session, key: Key) -> Cells:
+async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
     require_order(session, [key])
-    return await cells.read(session, key, LIST)
+    return await cells.look(session, key, LIST, reader)
 
 
-async def _read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Cell], int]:
+async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Cell], int]:
     """Up to `count` elements, from one end inwards, and the length. In a transaction, it does not copy the others."""
     found = () if session.workspace is None else session.workspace.edited_cells(key)
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])
-    else:
-        found = await _read(session, key)
-    return found[:count] if left else found[: -count - 1 : -1], len(found)
+        return found[:count] if left else found[: -count - 1 : -1], len(found)
+
+    def reader(members: Members) -> tuple[Cells, int]:
+        size = len(members)
+        _check_count(min(count, size))
+        return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
+
+    return await _look(session, key, reader)
+
+
+def _check_count(count: int) -> None:
+    if count > CELLS_MAX:
+        raise CallerError(f"one command changes at most {CELLS_MAX} elements, and this one would change more")
+
+
+def _first(found: Iterator[T], count: int) -> list[T]:
+    return list(islice(found, min(count, COUNT_MAX) or None))
+
+
+def _at(members: Members, index: int) -> Cells:
+    place = index + len(members) if index < 0 else index
+    return members.slice(place, place + 1) if place >= 0 else ()
 
 
 async def _write(session: Session, key: Key, changes: list[Change]) -> None:
@@ -181,7 +240,7 @@ async def _write(session: Session, key: Key, changes: list[Change]) -> None:
         await session.put(PutRequest(*key, changes=tuple(changes)))
 
 
-def _bounds(found: Cells, first: int, last: int) -> tuple[int, int]:
+def _bounds(found: Members, first: int, last: int) -> tuple[int, int]:
     begin = max(0, first + len(found) if first < 0 else first)
     return begin, max(begin, min(len(found), (last + len(found) if last < 0 else last) + 1))
 

@@ -8,10 +8,11 @@ all.
 from __future__ import annotations
 
 from collections.abc import Callable, Set
+from functools import partial
 from typing import Final, TypeVar
 
 from quorate.core.changes import REMOVE, Change
-from quorate.core.record_types import Cells
+from quorate.core.pages.members import Members
 from quorate.core.store import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
@@ -19,22 +20,25 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells
 
 T = TypeVar("T")
+Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
+"""Maps the names of the cells to remove to their results, and skips the names in its second argument."""
 
 ATTEMPTS_MAX: Final = 100
 _MISSED: Final = Failure("overloaded", "other clients have taken the members that were chosen", [], 10)
 
 
-async def take(
-    session: Session, key: Key, kind: bytes, choose: Callable[[Cells, Set[bytes]], dict[bytes, T]]
-) -> list[T]:
-    """`choose` maps the names of the cells to remove to their results, and skips the names in its second argument."""
+async def take(session: Session, key: Key, kind: bytes, chooser: Callable[[Session], Choose[T]]) -> list[T]:
+    """`chooser` is called for each attempt."""
 
     async def attempts(session: Session) -> list[T]:
         taken = session.database.taken if session.workspace is None else {}
-        for _ in range(ATTEMPTS_MAX):
-            found = await cells.read_before_write(session, key, kind)
+
+        def reader(choose: Choose[T], found: Members) -> dict[bytes, T]:
             # If other pops have chosen all members, they may still fail to get them.
-            chosen = choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
+            return choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
+
+        for _ in range(ATTEMPTS_MAX):
+            chosen = await cells.look(session, key, kind, partial(reader, chooser(session)), before_write=True)
             if not chosen:
                 return []
             if removed := await _remove(session, key, list(chosen), taken):

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, cast
 
-from quorate.core.cells import LIST, cells_of
+from quorate.core.cells import LIST
 from quorate.core.changes import IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.record_types import Cell
@@ -125,12 +125,11 @@ async def _look(session: Session, key: Key) -> GetResult:
 
 async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Cell]:
     """Up to `count` cells of a list, from one end inwards."""
-    found = await cells.read(session, key, LIST)
-    return found[: -count - 1 : -1] if last else found[:count]
+    return (await lists.read_end(session, key, count, not last))[0]
 
 
 async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
-    return any(cell.value == value for cell in cells_of(await cells.read(session, key, LIST), place))
+    return any(cell.value == value for cell in await cells.look(session, key, LIST, lambda found: found.named(place)))
 
 
 async def _persistently(

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence, Set
 from functools import reduce
 
-from quorate.core.cells import SET, cells_of, values
+from quorate.core.cells import SET, values
 from quorate.core.changes import ADDED
 from quorate.core.limits import CELLS_MAX
-from quorate.core.record_types import Cells
+from quorate.core.pages import members as collection
 from quorate.data import moves
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -36,11 +36,16 @@ async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
 async def pop(session: Session, key: Key, count: int) -> list[bytes]:
     """Remove up to `count` random members."""
 
-    def choose(found: Cells, taken: Set[bytes]) -> dict[bytes, bytes]:
-        free = tuple([cell for cell in found if cell.name not in taken]) if taken else found
-        return {name: name[1:] for name in cells.random_names(session, free, min(count, CELLS_MAX))}
+    def chooser(session: Session) -> pops.Choose[bytes]:
+        sample, most = cells.sampler(session), min(count, CELLS_MAX)
 
-    return await pops.take(session, key, SET, choose)
+        def choose(found: collection.Members, taken: Set[bytes]) -> dict[bytes, bytes]:
+            names = [member[0].name for member in sample(found, most + len(taken))]
+            return {name: name[1:] for name in [name for name in names if name not in taken][:most]}
+
+        return choose
+
+    return await pops.take(session, key, SET, chooser)
 
 
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
@@ -51,18 +56,18 @@ async def move(session: Session, source: Key, target: Key, member: bytes) -> boo
 
 async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Adds the member to the target first, so it is never in neither set."""
-    found = await cells.read_before_write(session, source, SET)
-    if not found:
+    exists, found = await cells.look(session, source, SET, lambda one: (bool(one), one.named(SET + member)), True)
+    if not exists:
         return False
-    present = bool(cells_of(found, SET + member))
+    present = bool(found)
     if not present or source == target:
-        await cells.read_before_write(session, target, SET)  # A target of another type is still an error.
+        cells.check_type(await session.get_before_write(target), SET)  # A target of another type is still an error.
         return present
     await add(session, target, [member])
     if session.workspace:
         await remove(session, source, [member])
     else:
-        await moves.remove(session, source, cells_of(found, SET + member))
+        await moves.remove(session, source, found)
     return True
 
 

@@ -8,34 +8,50 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
 from functools import reduce
-from itertools import islice
 from math import isnan
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar, cast
 
-from quorate.core.cells import SET, SORTED_SET, score_in, score_of
+from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
 from quorate.core.changes import ADDED, ALWAYS, CHANGED
-from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX
-from quorate.core.record_types import Cells
-from quorate.core.sorted_sets import Entry, Place, SortedSet
+from quorate.core.errors import CallerError
+from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX
+from quorate.core.pages.members import Members, PagedMembers
+from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_across, atomically_if_possible, read_modify_write
 from quorate.data.types import cells, pops
 
+T = TypeVar("T")
 
-async def read(session: Session, key: Key) -> SortedSet:
-    return _ranked(session, key, await cells.read(session, key, SORTED_SET))
+
+async def look(session: Session, key: Key, reader: Callable[[SortedSet], T], before_write: bool = False) -> T:
+    """As `cells.look`."""
+    return await cells.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)), before_write)
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
-    found = SortedSet(await cells.read(session, key, SORTED_SET))
-    return [found.score(member) for member in members]
+    found = await cells.named(session, key, SORTED_SET, members)
+    return [cast(float, value_of(member)) if member else None for member in found]
 
 
-def _ranked(session: Session, key: Key, found: Cells) -> SortedSet:
-    """Reuses the order from the previous read of a large set."""
-    return session.database.sorted_sets.read(b":".join(key), found)
+async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tuple[int, float] | None:
+    """How many members come before this one, and its score."""
+
+    def reader(found: SortedSet) -> tuple[int, float] | None:
+        place, score = found.rank(member), found.score(member)
+        if place is None or score is None:
+            return None
+        return len(found) - 1 - place if reverse else place, score
+
+    return await look(session, key, reader)
+
+
+def _sorted(session: Session, key: Key, found: Members) -> SortedSet:
+    if isinstance(found, PagedMembers):
+        return PagedSortedSet(found)
+    return session.database.sorted_sets.read(b":".join(key), found.cells)
 
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
@@ -59,12 +75,13 @@ async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
 async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
     """Remove up to `count` members with the lowest or highest scores."""
 
-    def choose(found: Cells, taken: Set[bytes]) -> dict[bytes, Entry]:
-        ranked = _ranked(session, key, found).ranked
-        free = (entry for entry in (reversed(ranked) if highest else ranked) if SORTED_SET + entry[1] not in taken)
-        return {SORTED_SET + entry[1]: entry for entry in islice(free, min(count, CELLS_MAX))}
+    def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
+        most = min(count, CELLS_MAX)
+        entries = ByRank(0, most + len(taken) - 1, highest).of(_sorted(session, key, found)) if most else []
+        free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
+        return {SORTED_SET + entry[1]: entry for entry in free[:most]}
 
-    return await pops.take(session, key, SORTED_SET, choose)
+    return await pops.take(session, key, SORTED_SET, lambda _: choose)
 
 
 def _members(entries: Iterable[Entry]) -> list[cells.Member]:
@@ -81,14 +98,18 @@ class ByRank(NamedTuple):
     last: int
     reverse: bool = False
 
-    def of(self, found: SortedSet) -> list[Entry]:
-        ranked = found.ranked
-        count = len(ranked)
+    def span(self, found: SortedSet) -> range:
+        """The ranks."""
+        count = len(found)
         low = max(self.first + count if self.first < 0 else self.first, 0)
         high = min(self.last + count if self.last < 0 else self.last, count - 1)
         if low > high:
-            return []
-        return ranked[count - 1 - high : count - low][::-1] if self.reverse else ranked[low : high + 1]
+            return range(0)
+        return range(count - 1 - high, count - low) if self.reverse else range(low, high + 1)
+
+    def of(self, found: SortedSet) -> list[Entry]:
+        span = self.span(found)
+        return found.by_rank(span.start, span.stop)[:: -1 if self.reverse else 1]
 
 
 class Between(NamedTuple):
@@ -101,13 +122,18 @@ class Between(NamedTuple):
     offset: int = 0
     limit: int = -1
 
+    def span(self, found: SortedSet) -> range:
+        """The ranks, or the positions in the order of the names."""
+        begin, end = map(found.name_index if self.by_name else found.score_index, (self.low, self.high))
+        if not 0 <= self.offset < end - begin:
+            return range(0)
+        count = end - begin - self.offset if self.limit < 0 else min(self.limit, end - begin - self.offset)
+        first = end - self.offset - count if self.reverse else begin + self.offset
+        return range(first, first + count)
+
     def of(self, found: SortedSet) -> list[Entry]:
-        if self.offset < 0:
-            return []
-        entries = (found.between_names if self.by_name else found.between_scores)(self.low, self.high)
-        if self.reverse:
-            entries.reverse()
-        return entries[self.offset :] if self.limit < 0 else entries[self.offset : self.offset + self.limit]
+        span = self.span(found)
+        return (found.by_name if self.by_name else found.by_rank)(span.start, span.stop)[:: -1 if self.reverse else 1]
 
 
 Range = ByRank | Between
@@ -128,9 +154,18 @@ async def pop_first(session: Session, keys: Sequence[Key], count: int, highest: 
     return await atomically_across(session, keys, try_each)
 
 
+async def _to_write(session: Session, key: Key, chosen: Range) -> list[Entry]:
+    def reader(found: SortedSet) -> list[Entry]:
+        if len(chosen.span(found)) > CHANGES_MAX:
+            raise CallerError(f"one command changes at most {CELLS_MAX} members; use several smaller ranges")
+        return chosen.of(found)
+
+    return await look(session, key, reader, before_write=True)
+
+
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
-    entries = chosen.of(SortedSet(await cells.read_before_write(session, key, SORTED_SET)))
+    entries = await _to_write(session, key, chosen)
     return await remove(session, key, [member for _, member in entries]) if entries else 0
 
 
@@ -138,7 +173,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
     """Replace the target by a range of the source. Returns its size."""
 
     async def store(session: Session) -> int:
-        entries = chosen.of(SortedSet(await cells.read_before_write(session, source, SORTED_SET)))
+        entries = await _to_write(session, source, chosen)
         return await cells.replace(session, target, SORTED_SET, _members(entries))
 
     return await atomically_if_possible(session, [target, source], store)

@@ -38,7 +38,7 @@ def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
 
 def _value(session: Session, found: GetResult) -> bytes | None:
     """Fails if the key has another type."""
-    cells.of_type(found, COUNTER)
+    cells.check_type(found, COUNTER)
     sibling = latest(session.store, found.siblings)
     return None if sibling is None else sibling.value
 

@@ -50,6 +50,7 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
+from quorate.core.pages.layout import may_be_paged
 from quorate.core.record import decode_record
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
@@ -337,6 +338,9 @@ class Exchange:
     async def _take(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
         """Merge what the peer holds."""
         came_ms = self._ports.clock.monotonic_ms()
+        for key, body in records:
+            if may_be_paged(body):  # If this fails, so does the merge.
+                await self._storage.pages.fetched(self._peer, key, body)
         await admission(self._ports, self._load.background, -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION))
         if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
             raise _PartitionGivenUp("the peer's records could not be taken in for too long")

@@ -30,6 +30,8 @@ from quorate.core.limits import (
     RESTORE_BATCHES_MAX,
 )
 from quorate.core.messages import Status, Write
+from quorate.core.pages.layout import paged_bytes
+from quorate.core.pages.page_set import is_page
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
@@ -145,7 +147,11 @@ class Restoring:
         if any(table.is_retired(bucket) for bucket, _, _ in records):
             return Failure("caller", NOT_STAGED)
         try:
-            writes = [_Restored(self._view, record, self._ports.clock.wall_ms()) for record in records]
+            now_ms = self._ports.clock.wall_ms()
+            writes = [_Restored(self._view, record, now_ms) for record in records if not is_page(record[2])]
+            self._take_pages(records, writes)
+        except StorageError as error:
+            return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
         stored = await together(self._stored(write) for write in writes)
@@ -153,6 +159,19 @@ class Restoring:
             return await self._counted(writes)
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
+        """The pages of a large collection come before its record, and stay here until the replicas have fetched them.
+
+        Raises `StorageError`, `msgspec.DecodeError`.
+        """
+        pages = self._storage.pages
+        for bucket, key, encoded in records:
+            if is_page(encoded):
+                partition = self._view.ring.partition_of_slot(slot_of_name(canonical_name(bucket, key)))
+                pages.take_restored(storage_key(partition, bucket, key), encoded)
+        for write in writes:
+            pages.require(write.key, write.record)
 
     async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
         """How many keys have each outcome of `core.restored_keys`."""
@@ -182,7 +201,8 @@ class Restoring:
 
     def _stored(self, write: _Restored) -> Wait[bool]:
         """Send the record to all replicas; do enough of them have it?"""
-        timeout_ms = min(WRITE_TIMEOUT_MS + len(write.body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+        size_bytes = len(write.body) + paged_bytes(write.record)
+        timeout_ms = min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
         version, flags = self._view.version, write.bucket.flags
 
         def start(resume: Callable[[bool], None]) -> None:

@@ -45,6 +45,8 @@ from quorate.core.messages import (
     IntroductionReply,
     LeafKeys,
     LeafKeysReply,
+    PagesAsk,
+    PagesPush,
     RegisterAccept,
     RegisterAsk,
     Scan,
@@ -79,6 +81,8 @@ class Arrivals:
             HintedWrite: self._key,
             HintedRead: self._key,
             FarWrite: self._key,
+            PagesPush: self._key,
+            PagesAsk: self._key,
             RegisterAsk: self._key,
             RegisterAccept: self._key,
             WatchKey: self._key,
@@ -106,7 +110,10 @@ class Arrivals:
             CandidacyReply: _from_no_member,
         }
 
-    def _key(self, message: HintedWrite | HintedRead | FarWrite | RegisterAsk | RegisterAccept | WatchKey) -> None:
+    def _key(
+        self,
+        message: HintedWrite | HintedRead | FarWrite | RegisterAsk | RegisterAccept | PagesPush | PagesAsk | WatchKey,
+    ) -> None:
         self._keys([message.key])
 
     def _keys(self, keys: Iterable[bytes]) -> None:

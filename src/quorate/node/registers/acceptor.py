@@ -30,6 +30,7 @@ class Acceptor:
         self._rings = rings
         self._commits = storage.commits
         self._registers = storage.registers
+        self._pages = storage.pages
         self._send = ports.transport.send
         self._count = ports.count
 
@@ -66,7 +67,7 @@ class Acceptor:
         register = register_of_peer(message.body)
         _check_ballot(member, register.ballot, message.ring_version)
         held = self._held_for(member, message, age_ms)
-        if held is None:
+        if held is None or (register.cells and self._pages.defers(member, message, age_ms, key, message.body)):
             return
         synced = self._view.bucket_of(key).synced
         if synced and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:

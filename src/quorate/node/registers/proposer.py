@@ -15,6 +15,7 @@ change is made once more. What is not known at the end is answered as unknown.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.intents import Blocked
 from quorate.core.limits import RECORD_BYTES_MAX
-from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
+from quorate.core.messages import PagesPush, RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.operations import FORGOTTEN
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
@@ -103,6 +104,7 @@ class RegisterOperation:
         "_outbid",
         "_outcomes",
         "_proposed",
+        "_push",
         "_registers",
         "_requests",
         "_results",
@@ -146,6 +148,8 @@ class RegisterOperation:
         """The present phase is accept."""
         self._body = b""
         """The record that was proposed last."""
+        self._push: PagesPush | None = None
+        """Its new pages."""
         coordinator.load.in_flight += 1
 
     def start(self) -> None:
@@ -199,7 +203,7 @@ class RegisterOperation:
         try:
             for request in requests:
                 _applied(value, request)
-        except Overloaded:
+        except (Overloaded, StorageError):
             return False
         return not value.changed
 
@@ -207,7 +211,8 @@ class RegisterOperation:
         coordinator = self._coordinator
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
         ttl_ms, level = self._bucket.ttl_ms, coordinator.view.metadata.level
-        return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level), events
+        paging = (coordinator.storage.pages.of(self._key), coordinator.ports.options.page_fanout)
+        return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level, *paging), events
 
     def _proposer(self) -> int:
         return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
@@ -276,6 +281,8 @@ class RegisterOperation:
         self._outcomes.answered(member)
         if member not in self._awaited:
             return
+        if message.body and self._coordinator.storage.pages.defers(member, message, 0.0, self._key, message.body):
+            return
         if message.status == Status.OK:
             if not self._sent:
                 self._copies[member] = (self._register_in(message), message.votes)
@@ -316,7 +323,8 @@ class RegisterOperation:
         """The proposal is decided: send it to the non-voting copies in other regions, without waiting for them."""
         bucket = self._bucket
         if is_copied(bucket.scheme):
-            self._coordinator.far_copies.send(self._key, self._body, bucket.flags, bucket.placement_of(self._key))
+            placement = bucket.placement_of(self._key)
+            self._coordinator.far_copies.send(self._key, self._body, bucket.flags, placement, None, self._push)
 
     def _look_at_others(self) -> None:
         """Go on by another way if no majority can come of this phase."""
@@ -333,7 +341,11 @@ class RegisterOperation:
     def _on_copies(self) -> None:
         """A majority has told what it holds."""
         found = [register for register, _ in self._copies.values() if register is not None]
-        base = latest(found) if found else None
+        try:
+            base = latest(found, partial(self._coordinator.storage.pages.synced, self._key)) if found else None
+        except StorageError as error:
+            self._fail("unavailable", str(error))
+            return
         voters = [
             member
             for member, (register, votes) in self._copies.items()
@@ -356,10 +368,7 @@ class RegisterOperation:
         value, events = self._value_of(base)
         known = {} if base is None else base.clock
         done = [results for dot, results in self._proposed if covers(known, *dot)]
-        try:
-            self._results = done[0] if done else [self._apply(value, one) for one in self._requests]
-        except Overloaded as error:
-            self._fail("overloaded", str(error))
+        if not self._apply_all(value, done[0] if done else None):
             return
         # Those who have promised a ballot have no vote until something is accepted under it.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
@@ -387,6 +396,22 @@ class RegisterOperation:
             self._retry_later()
         else:
             self._accept(ballot, body, value.dot, events.marker)
+
+    def _apply_all(self, value: RegisterValue, done: list[Result | Blocked] | None) -> bool:
+        """Set the results, unless the requests are `done`, and store new pages. False: the operation has failed."""
+        pages = self._coordinator.storage.pages
+        try:
+            self._results = done or [self._apply(value, one) for one in self._requests]
+            has_pages = value.record is not None and (value.record.cells or value.pages.shown)
+            self._push = pages.commit(value.pages, value.record) if value.record is not None and has_pages else None
+        except Overloaded as error:
+            self._fail("overloaded", str(error))
+            return False
+        except StorageError as error:
+            pages.restore(error)
+            self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
+            return False
+        return True
 
     def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result | Blocked:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
@@ -432,6 +457,9 @@ class RegisterOperation:
             if not written:
                 self._fail("unknown", "this node's disk failed")
                 return
+            if self._push is not None:
+                for member in self._others:
+                    self._coordinator.ports.transport.send(member, self._push)
             self._send(RegisterAccept(number, self._left_ms(), self._version, key, body))
             if votes and not self._bucket.synced:
                 self._on_own(number, True)

@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.core.buckets import DEFAULTS
-from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.conversion import settled
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
@@ -259,7 +258,13 @@ class Conversion:
         bodies = [reply.body for reply in found.values() if reply.body]
         if len(bodies) < len(others):
             return None
-        return encode_record(reduce(sync, map(decode_record, [body, *bodies])))
+        pages = self._storage.pages
+        if not all(await together(pages.fetched(member, key, reply.body) for member, reply in found.items())):
+            return None
+        try:
+            return encode_record(reduce(partial(pages.synced, key), map(decode_record, [body, *bodies])))
+        except StorageError:
+            return None
 
     async def _without_transactions(self, copy: _Copy, version: int) -> bytes | None:
         """The register after its intent and marks are finished. The plan admits no new ones. None: try again."""

@@ -17,16 +17,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.actor import remembers
+from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins, sync
+from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, need_no_read, replies_of
-from quorate.core.changes import EXCHANGE, Change
+from quorate.core.changes import DELETE, EXCHANGE, Change
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
-from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit
+from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit, PagesPush
+from quorate.core.pages.excerpts import Excerpt, RecordWrite
+from quorate.core.pages.layout import is_paged
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, counter_context
 from quorate.node.serving.get_operation import GetOperation
@@ -57,6 +59,8 @@ class CellOperation:
         "_held",
         "_key",
         "_lasting",
+        "_pages",
+        "_push",
         "_read_failure",
         "_read_records",
         "_requests",
@@ -71,6 +75,8 @@ class CellOperation:
         self._requests = requests
         self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
         self._done = done
+        self._pages = coordinator.storage.pages.of(key)
+        self._push: PagesPush | None = None
         self._ends_ms = max([one.ends_ms for one in requests])
         self._first: FirstEvent | None = None
         """An event that was sent without a read, and that a second round can complete."""
@@ -121,8 +127,8 @@ class CellOperation:
         except Overloaded as error:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
             return
-        except StorageError as error:
-            self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
+        except (StorageError, CallerError) as error:
+            self._fail(self._refusal(error))
             return
         if record is None:
             if self._held:
@@ -140,13 +146,19 @@ class CellOperation:
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
 
+    def _refusal(self, error: StorageError | CallerError) -> Failure:
+        if isinstance(error, CallerError):
+            return Failure("caller", str(error))
+        self._coordinator.storage.pages.restore(error)
+        return Failure("unavailable", f"this node's disk failed: {error}")
+
     def _with(self, found: Previous, others: list[Record]) -> Previous:
         """What this node holds, merged with the records of others."""
         record, marker, digest = found
         for other in others:
             if record is None or not remembers(marker, record.clock, other.clock):
                 marker = 0
-            record = other if record is None else sync(record, other)
+            record = other if record is None else self._coordinator.storage.pages.synced(self._key, record, other)
             if self._coordinator.view.bucket_of(self._key).last_write_wins:
                 record = resolve_last_write_wins(record)
         return record, marker, digest
@@ -181,7 +193,7 @@ class CellOperation:
             self._on_put,
             home or coordinator.ports.number,
         )
-        operation.edits = self._edits(replaced, body)
+        operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
         if not self._settled:
             operation.flags |= FLAG_CHANGES_CELLS
             operation.uncertain_copies = int(coordinator.filling.may_lack_writes(key))
@@ -212,17 +224,29 @@ class CellOperation:
         """
         if self._removes_nothing(found[0]):
             return None, 0
+        if is_paged(found[0]) and self._changes[0] == DELETE and not self._settled and self._read_failure is None:
+            return None, 0  # A second round would have to read every page.
         storage = self._coordinator.storage
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
-        write, marker = storage.new_versions.change_cells(found, rules, -1 if stored is None else len(stored[2]))
+        whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
+        write = whole.cells
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
             return None, marker
-        record = write.result()
+        record = self._with_stored_pages(whole.result())
         if completes and not any_refused:
             self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
         return record, marker
+
+    def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
+        coordinator, changes = self._coordinator, [change for changes in self._changes for change in changes]
+        paging = (self._pages, coordinator.ports.options.page_fanout)
+        return coordinator.storage.new_versions.change_cells(found, changes, rules, paging, size_bytes)
+
+    def _with_stored_pages(self, record: Record) -> Record:
+        self._push = self._coordinator.storage.pages.commit(self._pages, record)
+        return record
 
     def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
         """The same for the second round. None: the replies are not known."""
@@ -231,13 +255,21 @@ class CellOperation:
             return None, 0
         view = self._coordinator.view
         first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
-        known = self._with(found, [first.sent, *self._held])
-        write, marker = self._coordinator.storage.new_versions.change_cells(known, rules)
-        replies = first.complete(write, self._changes, self._held, rules)
+        held, excerpt = self._held, None
+        records = [found[0] or first.sent, first.built_on, first.sent, *held]
+        if any(map(is_paged, records)):
+            changes = [change for changes in self._changes for change in changes]
+            excerpt = Excerpt(self._pages, records, changes, ACTOR_MAX, self._coordinator.ports.clock.wall_ms(), rules)
+            own, first.built_on, first.sent, *held = excerpt.records
+            found = (found[0] and own, found[1], found[2])
+        known = self._with(found, [first.sent, *held])
+        write, marker = self._begin_write(known, rules)
+        replies = first.complete(write.cells, self._changes, held, rules)
         if replies is None:
             return None, 0
         self._note(replies)
-        return write.result(), marker
+        record = write.result() if excerpt is None else excerpt.whole(write.cells.result(), known[0] or first.sent)
+        return self._with_stored_pages(record), marker
 
     def _note(self, replies: list[Reply]) -> bool:
         """Give each request its outcome. Was any refused?"""

@@ -41,6 +41,7 @@ from quorate.node.serving.forward import ForwardOperation
 from quorate.node.serving.get_operation import GetOperation, GetReply
 from quorate.node.serving.key_queues import KeyQueues, WaitingRequest
 from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeReply
+from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
@@ -147,6 +148,7 @@ class Coordinator:
         self.filling = filling
         self.queues = KeyQueues(self, self._begin_queued)
         self.gate = Gate(self)
+        self._paged_puts = PagedPuts(storage)
         self.deliveries = Deliveries(ports.number)
         self.write_holds = WriteHolds(ports.clock)
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
@@ -401,7 +403,7 @@ class Coordinator:
             if isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return
-            result, body, marker, previous_digest, replaces_all = earlier or self.storage.new_versions.coordinate(
+            result, body, marker, previous_digest, replaces_all = earlier or self._paged_puts.coordinate(
                 key, found, request, bucket.ttl_ms, bucket.last_write_wins, first
             )
             if len(body) > RECORD_BYTES_MAX and first is None:

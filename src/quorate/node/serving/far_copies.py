@@ -20,7 +20,7 @@ from typing import ClassVar, Final
 
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.limits import FAR_COPIES_BYTES_MAX
-from quorate.core.messages import Contested, FarWrite, Status, Write, WriteReply
+from quorate.core.messages import Contested, FarWrite, PagesPush, Status, Write, WriteReply
 from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
@@ -104,8 +104,19 @@ class FarCopies:
 
     # --- to other regions ---
 
-    def send(self, key: bytes, body: bytes, flags: int, placement: Placement, done: Done | None = None) -> None:
-        """Send a record that is stored here to every other region that keeps it; `done` follows once for each."""
+    def send(
+        self,
+        key: bytes,
+        body: bytes,
+        flags: int,
+        placement: Placement,
+        done: Done | None = None,
+        push: PagesPush | None = None,
+    ) -> None:
+        """Send a record that is stored here to every other region that keeps it; `done` follows once for each.
+
+        `push`: its new pages.
+        """
         for homes in placement.far:
             target = self.peers.first_usable(homes)
             if not target or self.in_flight_bytes + len(body) > FAR_COPIES_BYTES_MAX:
@@ -115,6 +126,8 @@ class FarCopies:
                 continue
             copy = _Copy(self, target, homes, key, body, flags, done)
             self.in_flight_bytes += len(body)
+            if push is not None:
+                self.ports.transport.send(target, push)
             if not self._ask(copy):
                 self.ask_next(copy)
 
@@ -184,6 +197,8 @@ class FarCopies:
         placement = bucket.placement_of(message.key)
         if self._fence.reason or not view.serves or not placement.stores:
             self.ports.transport.send(member, WriteReply(message.id, Status.FENCED))
+            return
+        if self._storage.pages.defers(member, message, age_ms, message.key, message.body):
             return
         passed_on = _PassedOn(self, member, message, bucket, placement)
         try:

@@ -31,6 +31,7 @@ from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
+from quorate.core.pages.page_set import PagesMissing
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.core.record import Record, encode_record
 from quorate.core.registers import is_being_written
@@ -187,8 +188,8 @@ class GetOperation(GetTally):
         if status == _OK and not message.body and member in self.fetching:
             return  # Its first answer again. As one to the second question, it would make a distant member seem near.
         self.outcomes.answered(member)
-        if message.body and digest_of(self.key, message.body) != message.digest:
-            raise PeerError("a record's digest does not match its bytes")
+        if message.body and self._awaits_pages(member, message):
+            return
         if status == _OK:
             verdict = self.on_answer(member, message.digest, message.body)
         elif status == _ABSENT:
@@ -209,6 +210,12 @@ class GetOperation(GetTally):
             self._late(member)
         else:
             self._act(verdict)
+
+    def _awaits_pages(self, member: int, message: ReadReply) -> bool:
+        """Raises `PeerError` if the record is not the one with that digest."""
+        if digest_of(self.key, message.body) != message.digest:
+            raise PeerError("a record's digest does not match its bytes")
+        return self.coordinator.storage.pages.defers(member, message, 0.0, self.key, message.body)
 
     def _begin_again(self) -> None:
         """The ring has moved on: what was answered under the older one counts for nothing."""
@@ -454,13 +461,22 @@ class GetOperation(GetTally):
             found = self._decode(digest)
             if found is not None:
                 self.coordinator.storage.records.observe(found)
-                record = found if record is None else sync(record, found)
+                record = found if record is None else self._synced(record, found, digest)
         assert record is not None, "two digests differ, so one of them is of a record"
         if self.bucket.last_write_wins:
             record = resolve_last_write_wins(record)
         self.merged = encode_record(record)
         self.digest = digest_of(self.key, self.merged)
         return record
+
+    def _synced(self, record: Record, found: Record, digest: int) -> Record:
+        """Raises `_Unreadable` with the `digest` of the record that was `found`."""
+        if not record.cells and not found.cells:
+            return sync(record, found)
+        try:
+            return self.coordinator.storage.pages.synced(self.key, record, found)
+        except StorageError as error:
+            raise _Unreadable(digest) from error
 
     def _decode(self, digest: int) -> Record | None:
         """The record with this digest; None: it stands for none. Raises `_Unreadable`."""
@@ -499,4 +515,7 @@ class GetOperation(GetTally):
             if member != coordinator.ports.number:
                 coordinator.ports.transport.send(member, write)
             elif not coordinator.fence.reason:
-                coordinator.storage.merge(self.key, self.merged, self.bucket, _ignore, None)
+                try:
+                    coordinator.storage.merge(self.key, self.merged, self.bucket, _ignore, None)
+                except PagesMissing:
+                    coordinator.ports.count("records_not_repaired")

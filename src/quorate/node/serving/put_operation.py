@@ -27,6 +27,7 @@ from quorate.core.messages import (
     Contested,
     Edit,
     HintedWrite,
+    PagesPush,
     PartialWrite,
     Status,
     Write,
@@ -81,6 +82,7 @@ class PutOperation(PutTally):
         "placement",
         "plan",
         "previous_digest",
+        "push",
         "reply",
         "result",
         "sent",
@@ -120,11 +122,11 @@ class PutOperation(PutTally):
         self.joint = self._two_sides() if placement.sides else None
         self.version = coordinator.view.version
         """Of the ring that this put goes by, from its beginning to its end."""
-        self.covered: list[int] = []
-        """Homes that have acknowledged, or whose fallback has."""
+        self.covered: list[int] = []  # Replicas that have acknowledged, or whose fallback has.
         self.uncovered: list[int] = []
         """Homes that did not acknowledge and for which no fallback holds a hint yet."""
         self.edits: tuple[Edit, ...] = ()  # For replicas that hold the record before, in place of a large `body`.
+        self.push: PagesPush | None = None  # The new pages of `body`.
         self.sent = False  # The record was written here, and has left.
         self.committed: bool | None = None  # Is the local commit as durable as the bucket asks? None: it is under way.
         self.contested: list[Contested] = []
@@ -171,6 +173,9 @@ class PutOperation(PutTally):
         send = coordinator.ports.transport.send
         message = self._partial() if self.edits else self._whole(self.timeout_ms)
         planned = list(self.hinted.items()) if self.hinted else ()
+        if self.push is not None:
+            for member in self.plan.targets:
+                send(member, self.push)
         for member in self.plan.direct:
             if not send(member, message):
                 self._lost(member)
@@ -180,7 +185,7 @@ class PutOperation(PutTally):
             self._keep(home)
         if self.placement.far:
             done = self._on_region if self.bucket.every_region else None
-            coordinator.far_copies.send(self.key, self.body, self.bucket.flags, self.placement, done)
+            coordinator.far_copies.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
 
     def _on_region(self, stored: bool) -> None:
         """Another region has the record; or it gets it later, and this put cannot say that each has it."""
@@ -231,6 +236,12 @@ class PutOperation(PutTally):
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status
+        if (
+            status != _OK
+            and isinstance(message, Contested)
+            and self.coordinator.storage.pages.defers(member, message, 0.0, self.key, message.held)
+        ):
+            return
         if self.witnesses is not None and status in (_OK, _CONTESTED, _UNCERTAIN):
             self.witnesses.on_stored(member, status != _UNCERTAIN)
         if status == _OK:

@@ -49,6 +49,7 @@ async def _catch_up(
     if not optional:
         reads += [_read_far(coordinator, bucket, replicas, key, read_ms) for replicas in placement.far]
     found = await together(reads)
+    await together([coordinator.storage.pages.fetched(0, key, body) for bodies, _ in found for body in bodies])
     try:
         for bodies, _ in found if coordinator.view.version == version else ():
             for body in bodies:

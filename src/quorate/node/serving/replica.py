@@ -13,13 +13,13 @@ import msgspec
 
 from quorate.core import messages
 from quorate.core.buckets import DEFAULTS
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.edits import edited
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.core.generations import lives
 from quorate.core.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key, storage_key
-from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
+from quorate.core.limits import CELLS_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.core.messages import (
     FLAG_CHANGES_CELLS,
     FLAG_FSYNC,
@@ -40,6 +40,8 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
+from quorate.core.pages.layout import paged_bytes
+from quorate.core.pages.page_set import PagesMissing
 from quorate.core.ports import Space
 from quorate.core.quorum.second_round import Told, told
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
@@ -136,12 +138,6 @@ class Replica:
             return
         if not is_storage_key(key, self._partitions):
             raise PeerError(f"a peer sent a record under {key!r}, which is no key")
-        if flags & FLAG_REGISTER:
-            try:
-                self._storage.registers.learn(key, body, synced, self._committed, (member, number))
-            except StorageError:
-                self._send(member, WriteReply(number, _FENCED))
-            return
         committed: CommitCallback = self._committed
         contested: CommitCallback | None = None
         if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
@@ -149,6 +145,9 @@ class Replica:
             if self._filling.may_lack_writes(key):
                 committed, contested = self._stored_uncertain, self._contested_uncertain
         try:
+            if flags & FLAG_REGISTER:
+                self._storage.registers.learn(key, body, synced, self._committed, (member, number))
+                return
             self._storage.records.merge(
                 key,
                 body,
@@ -161,6 +160,8 @@ class Replica:
                 flags,
                 is_record,
             )
+        except PagesMissing as missing:
+            self._storage.pages.defer(member, message, age_ms, missing)
         except StorageError:
             self._send(member, WriteReply(number, _FENCED))
 
@@ -202,6 +203,8 @@ class Replica:
             raise PeerError(f"a peer sent a hint for member {message.home}, which does not keep its key")
         try:
             record = record_of_peer(message.body)
+            if record.cells and self._awaits_pages(member, message, age_ms, record):
+                return
             if message.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
                 others = self._hinted_beside(homes, message.key, record, message.flags)
                 if others is not None:
@@ -212,16 +215,26 @@ class Replica:
         except StorageError:
             self._send(member, WriteReply(message.id, Status.FENCED))
 
+    def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
+        """Raises `Overloaded` rather than copy a very large collection for one hint. The coordinator then keeps it."""
+        missing = self._storage.pages.lacking(message.key, message.body)
+        if missing is None:
+            return False
+        if paged_bytes(record) > CELLS_BYTES_MAX:
+            raise Overloaded("the collection is too large for a hint at a fallback", 1_000)
+        self._storage.pages.defer(member, message, age_ms, missing)
+        return True
+
     def _hinted_beside(self, homes: tuple[int, ...], key: bytes, record: Record, flags: int) -> Told | None:
         """What this node keeps for any of the key's `homes` beside the write that made `record`."""
         held = self._storage.hints.held(homes, key)[0]
         if held is None:
             return None
-        merged = sync(held, record)
+        merged = self._storage.pages.synced(key, held, record)
         last_write_wins = bool(flags & FLAG_LAST_WRITE_WINS)
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
-        merged = record if merged == record else merged
+        merged = self._storage.pages.contested(key, record if merged == record else merged, flags)
         return told(flags, record, merged, encode_record(held), last_write_wins, held.clock)
 
     def on_hinted_read(self, member: int, message: HintedRead, age_ms: float) -> None:

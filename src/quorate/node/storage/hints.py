@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from quorate.core import messages
 from quorate.core.causality.actor import remembers
-from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.errors import DamagedRecord, Overloaded
 from quorate.core.hints import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import prefix_end
@@ -19,8 +19,9 @@ from quorate.core.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES_ALL
 from quorate.core.ports import Clock, Engine, Space
 from quorate.core.record import Actor, Record, encode_record, record_of_peer
-from quorate.core.registers import joined
+from quorate.core.registers import Merge, joined
 from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.pages import PageStore
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,9 @@ class HintStore:
         clock: Clock,
         bytes_max: int,
         count: Callable[[str], None],
+        pages: PageStore,
     ) -> None:
+        self._pages = pages
         self._engine = engine
         self._commits = commits
         self._clock = clock
@@ -91,11 +94,12 @@ class HintStore:
         stored_key = hint_key(home, key)
         old, old_bytes = self._read(stored_key)
         record = record_of_peer(body)
+        self._pages.require(key, record)
         if old is not None and flags & FLAG_REGISTER:
             # A merge would drop the ballots, which alone order the copies of a conflicts=none key.
-            body = joined([old.hint.body, body])
+            body = joined([old.hint.body, body], partial(self._pages.synced, key))
         elif old is not None:
-            record = _merged(old.record, record)
+            record = _merged(old.record, record, partial(self._pages.synced, key))
             body = encode_record(record)
             if remembers(old.hint.actor, old.record.clock, record.clock):
                 actor = actor or old.hint.actor
@@ -159,7 +163,7 @@ class HintStore:
         for home in homes:
             kept, _ = self._read(hint_key(home, key))
             if kept is not None:
-                record = kept.record if record is None else sync(record, kept.record)
+                record = kept.record if record is None else self._pages.synced(key, record, kept.record)
                 if home == actor_of:
                     actor, known = kept.hint.actor, kept.record.clock
         if record is not None and not remembers(actor, known, record.clock):
@@ -199,6 +203,6 @@ class HintStore:
             del self.by_home[home]
 
 
-def _merged(old: Record, new: Record) -> Record:
+def _merged(old: Record, new: Record, merge: Merge) -> Record:
     """What a hint says after another write. Which of several siblings stay, the home decides."""
-    return sync(old, new)
+    return merge(old, new)

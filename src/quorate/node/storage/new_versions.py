@@ -10,13 +10,13 @@ not cover, in such a bucket as in all others.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
 from quorate.core.causality.cell_events import Rules, writes_level_2
-from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
     as_blind,
@@ -32,11 +32,14 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.changes import Change
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import SIBLINGS_MAX
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
+from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Clock
 from quorate.core.record import (
     TOMBSTONE,
@@ -280,17 +283,24 @@ class NewVersions:
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
         return replace(event, actor=actor, counter=counter, time=time), marker
 
-    def change_cells(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[CellWrite, int]:
-        """Begin an event that changes cells of the record that was `found`, and say which marker it gets.
-        `size_bytes`: of that record, as it is stored; -1: not known.
+    def change_cells(
+        self,
+        found: Previous,
+        changes: Sequence[Change],
+        rules: Rules,
+        paging: tuple[PageSet, int],
+        size_bytes: int = -1,
+    ) -> tuple[RecordWrite, int]:
+        """Begin an event that makes `changes` to the record that was `found`. Also returns its marker.
 
-        Raises `Overloaded` if no epoch is at hand.
+        `paging`: the key's pages and the fanout. `size_bytes`: of the record as it is stored; -1: not known.
+        Raises `Overloaded` if no epoch is at hand, `StorageError`.
         """
         record, marker, _ = found
         actor, marker = self.actor_of(record, marker)
         now_ms = self._clock.wall_ms()
         time = self._hybrid_clock.tick(now_ms, context_of(record).time)
-        return CellWrite(record, actor, time, now_ms, rules, size_bytes), marker
+        return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_after(self, time: int) -> int:
         """An HLC time for an event that follows one at `time`."""

@@ -15,6 +15,7 @@ from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.hints import HintStore
 from quorate.node.storage.new_versions import NewVersions
+from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache
 from quorate.node.storage.records import CommitCallback, RecordStore
@@ -35,6 +36,7 @@ class Storage:
         "hints",
         "hybrid_clock",
         "new_versions",
+        "pages",
         "records",
         "registers",
         "stamps",
@@ -72,6 +74,7 @@ class Storage:
             member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
         is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
+        self.pages = PageStore(self.commits, clock, ports.count)
         self.records = RecordStore(
             commits=self.commits,
             cache=self.cache,
@@ -83,7 +86,12 @@ class Storage:
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view)
         self.hints = HintStore(
-            engine=engine, commits=self.commits, clock=clock, bytes_max=options.hints_bytes_max, count=ports.count
+            pages=self.pages,
+            engine=engine,
+            commits=self.commits,
+            clock=clock,
+            bytes_max=options.hints_bytes_max,
+            count=ports.count,
         )
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:

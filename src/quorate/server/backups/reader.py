@@ -16,6 +16,7 @@ be lost); a barrier for all writes (one slow node would hold them up).
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, lru_cache, partial
@@ -25,17 +26,21 @@ import msgspec
 
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.intents import restored
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
+from quorate.core.pages.layout import roots_in
+from quorate.core.pages.merge import synced
+from quorate.core.pages.page_set import PAGES, PageSet, PagesMissing
 from quorate.core.ports import Space
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import KeyName
 from quorate.core.registers import joined
+from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 
 log = logging.getLogger("quorate.backup")
@@ -73,29 +78,59 @@ class BackupReader:
         self._newest = backup.newest.cluster().read_table()
         self._tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
+        self._stored_pages = BackupPages(self._snapshots.values())
+        self._pages = PageSet()
+        """Of the key that is being read. Merges and intents add to them."""
 
     def records(self) -> Iterator[StoredRecord]:
         """(storage key, body) of each key in a live bucket generation, under the bucket's name."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for node in self._snapshots for stream in self._streams(node)]
-        for key, merged in merged_records(streams, self._is_register):
+        for key, merged in merged_records(streams, self._is_register, self._synced):
             partition, stored, own_key = split_storage_key(key)
             if not self._bucket_generations.is_live(stored):
                 continue
-            body, name = restored(key, merged, body_of), bucket_name(stored)
+            name = bucket_name(stored)
+            try:
+                body = restored(key, merged, body_of, self._pages_of(key))
+                deque(self.pages(body), maxlen=0)
+            except PagesMissing:
+                self._note_lost(key)
+                continue
             if not body.startswith(_NEVER_WRITTEN, 1):
                 yield storage_key(partition, name, own_key), _resolved(body) if resolves(name) else body
 
+    def pages(self, body: bytes) -> Iterator[bytes]:
+        """The encoded pages of the record that `records` has just given, children first."""
+        return self._stored_pages.below(self._pages, roots_in(body))
+
+    def _pages_of(self, key: bytes) -> PageSet:
+        if self._pages.key != key:
+            self._pages = self._stored_pages.of(key)
+        return self._pages
+
+    def _synced(self, key: bytes, left: Record, right: Record) -> Record:
+        try:
+            return synced(self._pages_of(key), left, right)
+        except PagesMissing:
+            self._note_lost(key)
+            return max(left, right, key=lambda record: context_of(record).time)
+
+    def _note_lost(self, key: bytes) -> None:
+        log.warning("a page of the collection under %r is damaged in every part", key)
+        for node in self._snapshots:
+            self._note(node, Gap(Space.DATA, key, key + b"\0"))
+
     def _body_of(self, name: KeyName) -> bytes | None:
-        """The record of one register, also of a bucket that is not being read."""
+        """The record of one register, also of a bucket that is not being read. Only its marks are needed."""
         key = storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
         bodies = []
         for snapshot in self._snapshots.values():
             with suppress(DamagedRecord):  # It is counted when its turn comes.
                 if (stored := snapshot.get(Space.DATA, key)) is not None:
                     bodies.append(unpack(key, stored)[2])
-        return joined(bodies) if bodies else None
+        return joined(bodies, lambda left, right: left) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
         return self._newest.properties(bucket_name(split_storage_key(key)[1])).serialised
@@ -141,7 +176,7 @@ class BackupReader:
 
     def _ranges(self) -> Iterator[tuple[bytes, bytes]]:
         if not self._bucket:
-            yield b"", END
+            yield b"", PAGES
             return
         for partition in range(self.partitions):
             begin = storage_key(partition, self._bucket, b"")

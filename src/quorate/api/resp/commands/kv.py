@@ -39,20 +39,36 @@ from quorate.core.limits import REPLICAS_MAX
 from quorate.core.operations import AGE_ASSUMED
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
+from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of, typed_put
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 
+def session_for(pending: PendingReply) -> Session:
+    """For the pages of a value that the command was allowed to read."""
+    return Session(pending.connection.server.database)
+
+
 class PendingKvGet(PendingReply):
+    request: GetRequest
+
     def on_result(self, result: GetResult | Failure) -> None:
+        if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
+            session = session_for(self)
+            session.run(paged_reads.whole(session, (self.request.bucket, self.request.key), result), self.on_whole)
+        else:
+            self.on_whole(result)
+
+    def on_whole(self, result: GetResult | Failure) -> None:
         self.fill(replies.failure(result) if isinstance(result, Failure) else got(result))
 
 
-class PendingFirstReleaseGet(PendingReply):
-    def on_result(self, result: GetResult | Failure) -> None:
+class PendingFirstReleaseGet(PendingKvGet):
+    def on_whole(self, result: GetResult | Failure) -> None:
         if isinstance(result, Failure):
             self.fill(replies.failure(result))
             return
@@ -61,11 +77,16 @@ class PendingFirstReleaseGet(PendingReply):
 
 
 class PendingKvPut(PendingReply):
+    request: PutRequest
+
     def on_result(self, result: PutResult | Failure) -> None:
         if isinstance(result, Failure):
             self.fill(replies.failure(result))
         elif result.done or result.before is None:
             self.fill(replies.bulk(encode_context(result.context).encode("ascii")))
+        elif paged_reads.size_in_pages(result.before):
+            session, key = session_for(self), (self.request.bucket, self.request.key)
+            session.run(paged_reads.with_whole_before(session, key, result), self.on_result)
         else:
             self.fill(got(result.before))
 
@@ -104,6 +125,7 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
         ):
             return
     pending = PendingKvGet(connection, connection.resp3)
+    pending.request = request
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
 
@@ -114,6 +136,7 @@ def _answered_in_first_form(connection: RespConnection, request: GetRequest, lim
     if connection.client_release != first_release.FIRST:
         return False
     pending = PendingFirstReleaseGet(connection, False)
+    pending.request = request
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
     return True
@@ -191,6 +214,7 @@ def put(connection: RespConnection, request: PutRequest) -> None:
     size = len(request.value)
     connection.held_bytes += size
     pending = PendingKvPut(connection, connection.resp3, size)
+    pending.request = request
     connection.pending.append(pending)
     connection.store.put(request, pending.on_result)
 

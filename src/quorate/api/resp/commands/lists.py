@@ -101,7 +101,8 @@ async def lpos(call: Call, arguments: list[bytes]) -> bytes:
             "RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
             "or use negative to start from the end of the list"
         )
-    found = await lists.positions(call, call.key(arguments[1]), arguments[2], rank < 0, options.get(b"MAXLEN", 0))
+    key, needed = call.key(arguments[1]), 0 if count == 0 else abs(rank) - 1 + (count or 1)
+    found = await lists.positions(call, key, arguments[2], rank < 0, options.get(b"MAXLEN", 0), needed)
     found = found[abs(rank) - 1 :]
     if count is None:
         return replies.integer(found[0]) if found else replies.null(call.resp3)

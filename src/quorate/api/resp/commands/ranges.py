@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, READ, Command
-from quorate.api.resp.commands.kv import got
+from quorate.api.resp.commands.kv import got, session_for
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.keyspace import canonical_name, check_tag
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.store import KeysPage, KeysRequest
+from quorate.data import paged_reads
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -42,13 +43,20 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
     )
     pending = connection.pending_reply()
 
+    def on_keys(page: KeysPage) -> None:
+        if any(map(paged_reads.size_in_pages, page.results)):
+            session = session_for(pending)
+            session.run(paged_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
+        else:
+            on_page(page)
+
     def on_page(page: KeysPage) -> None:
         entries = list(map(replies.bulk, connection.shown([canonical_name(bucket, key) for key in page.keys])))
         if request.values:
             entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
         pending.fill(b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries)))
 
-    connection.store.keys(request, pending.unless_failed(on_page))
+    connection.store.keys(request, pending.unless_failed(on_keys))
 
 
 _RANGE_OPTIONS: Final[dict[bytes, Convert]] = {

@@ -61,8 +61,8 @@ def _parse(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted
 def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, with_scores = _parse(arguments[2:], known, implied)
-        found = await sorted_sets.read(call, call.key(arguments[1]))
-        return scores.members(chosen.of(found), with_scores, call.resp3)
+        found = await sorted_sets.look(call, call.key(arguments[1]), chosen.of)
+        return scores.members(found, with_scores, call.resp3)
 
     return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
 
@@ -70,7 +70,7 @@ def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Comma
 def _count(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse(arguments[2:], (), implied)
-        return replies.integer(len(chosen.of(await sorted_sets.read(call, call.key(arguments[1])))))
+        return replies.integer(len(await sorted_sets.look(call, call.key(arguments[1]), chosen.span)))
 
     return run
 

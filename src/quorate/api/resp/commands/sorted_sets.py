@@ -77,12 +77,11 @@ def _rank(reverse: bool) -> DataCommand:
         with_score = len(arguments) == 4
         if with_score and arguments[3].upper() != b"WITHSCORE":
             raise CallerError("syntax error; after the member, only WITHSCORE may stand")
-        found = await sorted_sets.read(call, call.key(arguments[1]))
-        rank = found.rank(arguments[2])
-        if rank is None:
+        found = await sorted_sets.rank(call, call.key(arguments[1]), arguments[2], reverse)
+        if found is None:
             return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
-        place = replies.integer(len(found.ranked) - 1 - rank if reverse else rank)
-        return replies.array([place, _score(found.score(arguments[2]), call.resp3)]) if with_score else place
+        place = replies.integer(found[0])
+        return replies.array([place, _score(found[1], call.resp3)]) if with_score else place
 
     return run
 

@@ -7,11 +7,11 @@ from typing import TypeVar
 
 from quorate.core.cells import STREAM
 from quorate.core.changes import Change
+from quorate.core.pages.members import Members
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import cells
-from quorate.data.types.streams.members import Members, look
 from quorate.data.types.streams.stored import Stream
 
 T = TypeVar("T")
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 async def read(session: Session, key: Key, function: Callable[[Stream], T]) -> T:
     require_streams(session.database.store, [key])
-    return await look(session, key, STREAM, lambda members: function(Stream(members, session.now_ms())))
+    return await cells.look(session, key, STREAM, lambda members: function(Stream(members, session.now_ms())))
 
 
 async def update(session: Session, key: Key, function: Callable[[Stream], T]) -> T:
@@ -30,7 +30,7 @@ async def update(session: Session, key: Key, function: Callable[[Stream], T]) ->
             stream = Stream(members, inside.now_ms())
             return function(stream), stream.changes()
 
-        result, changes = await look(inside, key, STREAM, run)
+        result, changes = await cells.look(inside, key, STREAM, run)
         if changes:
             await cells.change(inside, key, changes)
         return result

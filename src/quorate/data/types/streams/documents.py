@@ -7,8 +7,8 @@ from typing import Annotated, Any
 import msgspec
 
 from quorate.core.errors import CallerError
+from quorate.core.pages.members import Members
 from quorate.core.record_types import Cells, CellValue
-from quorate.data.types.streams.members import Members
 from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]

@@ -22,8 +22,8 @@ from quorate.core.cells import STREAM
 from quorate.core.changes import ASSIGN, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX
+from quorate.core.pages.members import Members
 from quorate.core.record_types import Cell
-from quorate.data.types.streams.members import Members
 
 Id = int
 """Milliseconds in the upper 64 bits, and a sequence number in the lower."""

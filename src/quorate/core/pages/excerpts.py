@@ -1,0 +1,214 @@
+"""Writes of paged records. The rules for cells (`core.causality`) run on an *excerpt*, and know nothing of pages.
+
+An excerpt is an ordinary record with the lifetime, the marks, and the cells that the write names. For all other cells
+of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key lives
+and which type it has, and what they do to the stand-ins is then done to the cells that these stand for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import count
+from typing import Final
+
+from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.cells import EXPIRY, amount_in, cells_of_type, value_cells
+from quorate.core.changes import CLEAR, EXCHANGE, Change
+from quorate.core.errors import CallerError
+from quorate.core.generations import generation_of
+from quorate.core.limits import PAGE_BYTES_MAX
+from quorate.core.pages import layout, tree
+from quorate.core.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
+from quorate.core.pages.page_set import PageSet
+from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Record
+from quorate.core.sums import marks_in
+
+UNPAGED_PAGES_MAX: Final = 4
+"""A collection is paged when it would fill more pages than this."""
+_SMALL: Final = 256
+"""A cell with more bytes counts as several."""
+
+
+def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
+    """`changes`: all that is new in a record that was small before. `fanout` 0: it stays as it is."""
+    if not fanout or len(record.cells) < 3 or is_paged(record):
+        return record
+    cells_max = UNPAGED_PAGES_MAX * fanout
+    if len(record.cells) <= cells_max:
+        # Adding up all sizes would slow down every write of a small collection.
+        if changes is not None and not any(map(_is_large, changes)):
+            return record
+        if layout.size_of(record.cells) <= cells_max * _SMALL:
+            return record
+    known = len(pages.made)
+    others, trees = layout.split(pages, record.cells, fanout)
+    _refuse_oversized_pages(pages, known)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
+
+
+def _is_large(change: Change) -> bool:
+    return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL
+
+
+def _refuse_oversized_pages(pages: PageSet, known: int) -> None:
+    """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
+    made = reversed(pages.made.values())
+    if any(len(next(made)[1]) > PAGE_BYTES_MAX for _ in range(len(pages.made) - known)):
+        raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
+
+
+class Excerpt:
+    """Of one record, or of several copies of a key. Then it also has all cells in which they differ."""
+
+    def __init__(
+        self,
+        pages: PageSet,
+        records: Sequence[Record],
+        changes: Iterable[Change],
+        actor: Actor,
+        now_ms: int,
+        rules: Rules,
+    ) -> None:
+        """At least one of `records` is paged. `actor` makes `changes`. Raises `PagesMissing`."""
+        self._pages = pages
+        self._now_ms = now_ms
+        first = next(record for record in records if is_paged(record))
+        self._fanout = layout.fanout_of(first)
+        parts = [layout.split(pages, record.cells, self._fanout) for record in records]
+        self._trees = parts[records.index(first)][1]
+        names = self._names(records, [trees for _, trees in parts], list(changes), actor, rules)
+        self._named = {kind: self._read(top, names) for kind, top in self._trees.items()}
+        exact = len(records) > 1 or not _is_regular(first, now_ms)
+        self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
+        stand_ins = [cell for cells in self._stand_ins.values() for cell in cells]
+        self.records: list[Record] = []
+        """The excerpt of each."""
+        for record, (others, trees) in zip(records, parts, strict=True):
+            found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
+            cells = [cell for named in found.values() for group in named.values() for cell in group]
+            self.records.append(Record(record.clock, record.siblings, layout.joined(others, cells + stand_ins)))
+        tops, own = list(map(paged_in, self._trees.values())), self.records[records.index(first)]
+        shown = [cell for cell in own.cells if can_be_paged(cell.name)]
+        self.beside = (
+            sum([top.count for top in tops]) - len(shown),
+            sum([top.size_bytes for top in tops]) - layout.size_of(shown),
+        )
+        """How many members and bytes the record has more than its excerpt."""
+
+    def _names(
+        self,
+        records: Sequence[Record],
+        trees: list[dict[bytes, Cell]],
+        changes: list[Change],
+        actor: Actor,
+        rules: Rules,
+    ) -> set[bytes]:
+        names = {change.name for change in changes}
+        names.update([mark.name for record in records for mark in marks_in(record.cells)])
+        for own in trees:
+            for kind in {*own, *self._trees} if own is not self._trees else ():
+                roots = [paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees, own)]
+                names.update([row[0] for pair in tree.differences(self._pages, *roots) for row in pair if row])
+        if rules.linear:
+            return names
+        # A reset or a new lifetime leaves a mark for each sum of another actor (`core.sums`).
+        marks_sums = any(change.action in (CLEAR, EXCHANGE) or change.name == EXPIRY for change in changes)
+        for top in self._trees.values():
+            if marks_sums and any(sums and other != actor for other, _, sums in paged_in(top).writers):
+                cells = layout.cells_since(self._pages, top)
+                names.update([cell.name for cell in cells if cell.actor != actor and amount_in(cell.value) is not None])
+            if rules.apart_since_ms and _piles_up(records[0], top, self._now_ms):
+                names.update([cell.name for cell in layout.cells_since(self._pages, top)])
+        return names
+
+    def _read(self, top: Cell, names: set[bytes]) -> Named:
+        return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
+
+    def _stand_ins_for(self, top: Cell, names: set[bytes], exact: bool) -> Cells:
+        """Unless they are `exact`, there is one, with the time of the whole tree."""
+        paged, named = paged_in(top), self._named[top.name]
+        if len(named) == paged.count:
+            return ()
+        times = [top.time]
+        if exact:
+            rest = tree.edited(self._pages, paged.root, dict.fromkeys(named), paged.fanout)
+            times = list(tree.summary(self._pages, rest)[3:])
+        free = (name for number in count() if (name := b"%b%d" % (top.name, number)) not in names)
+        return tuple([Cell(next(free), ACTOR_MAX, 1, time) for time in times])
+
+    def whole(self, excerpt: Record, built_on: Record) -> Record:
+        """The record that `excerpt` is part of, after a write on the excerpt `built_on`.
+
+        Raises `PagesMissing`, `CallerError`.
+        """
+        pages, known = self._pages, len(self._pages.made)
+        values = tuple([cell for cell in excerpt.cells if can_be_paged(cell.name)])
+        trees = []
+        for kind in sorted({cell.name[:1] for cell in values}):
+            cells, stand_ins = cells_of_type(values, kind), self._stand_ins.get(kind, ())
+            kept = [cell for cell in stand_ins if cell in cells]
+            after = layout.by_name([cell for cell in cells if cell not in kept])
+            top, before = self._trees.get(kind), self._named.get(kind, {})
+            if top is None or not kept:
+                top, before = None, {}
+            elif len(kept) < len(stand_ins):
+                top, before = self._without_expired(top, built_on), {}
+            trees.append(layout.changed(pages, top, before, after, self._fanout))
+        _refuse_oversized_pages(pages, known)
+        others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
+        if sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
+            cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
+            return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
+        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, trees))
+
+    def _without_expired(self, top: Cell, built_on: Record) -> Cell | None:
+        """The cells outside the excerpt that stay, if a write has dropped the older generations."""
+        found, named = generation_of(built_on, self._now_ms), self._named[top.name]
+        cells = layout.cells_since(self._pages, top, found.since if found.lives else found.previous)
+        return layout.built(self._pages, tuple([cell for cell in cells if cell.name not in named]), self._fanout)
+
+
+class RecordWrite:
+    """A write of cells on a record of either form. Apply `changes` to `cells`, and then call `result`."""
+
+    __slots__ = ("_changes", "_excerpt", "_fanout", "_pages", "cells")
+
+    def __init__(
+        self,
+        pages: PageSet,
+        record: Record | None,
+        changes: Sequence[Change],
+        event: tuple[Actor, int, int],
+        rules: Rules,
+        fanout: int,
+        size_bytes: int = -1,
+    ) -> None:
+        """`event`: its actor, its HLC time, and the time in milliseconds. `fanout` 0: a record that is not paged stays
+        so. Raises `PagesMissing`."""
+        self._pages, self._changes, self._fanout = pages, changes, fanout if rules.level > 1 else 0
+        self._excerpt = None
+        if record is not None and is_paged(record):
+            self._excerpt = Excerpt(pages, [record], changes, event[0], event[2], rules)
+            self.cells = CellWrite(self._excerpt.records[0], *event, rules, -1, self._excerpt.beside)
+        else:
+            self.cells = CellWrite(record, *event, rules, size_bytes, (0, 0) if self._fanout else None)
+
+    def result(self) -> Record:
+        """Raises `PagesMissing`, `CallerError`."""
+        if self._excerpt is None:
+            return paged_if_large(self._pages, self.cells.result(), self._fanout, self._changes)
+        return self._excerpt.whole(self.cells.result(), self._excerpt.records[0])
+
+
+def _is_regular(record: Record, now_ms: int) -> bool:
+    """True if it holds one value, of which nothing has expired. Then the times of its cells decide nothing."""
+    is_alone = len(value_cells(record.cells)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
+    return is_alone and not hidden_before(record, now_ms)
+
+
+def _piles_up(record: Record, top: Cell, now_ms: int) -> bool:
+    """True if several generations have expired. During a partition, a write counts their cells to choose which stay."""
+    found = generation_of(record, now_ms)
+    return not found.lives and paged_in(top).oldest < found.previous

@@ -1,0 +1,227 @@
+"""How the cells of a large collection lie in trees.
+
+In a *paged* record, one cell stands for all cells of a type. It is named like the type, has the time of the newest of
+them, and its value is a `Paged`. So code that asks only for a key's type or lifetime needs no page.
+
+The tree has one row for each name, with all cells of that name. A sorted set has a second tree, ordered by score.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import groupby
+from operator import attrgetter
+from struct import Struct
+from typing import Final
+
+import msgspec
+
+from quorate.core.cells import COUNTER, EXPIRY, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
+from quorate.core.generations import generation_of
+from quorate.core.pages import tree
+from quorate.core.pages.page_set import ID_BYTES, PageSet, Row
+from quorate.core.record import decode_record
+from quorate.core.record_types import Actor, Cell, Cells, Counter, Paged, Record, UnpagedValue
+
+CELL_BYTES: Final = 40
+"""What a cell counts for beside its name and its value. Part of the format."""
+SCORE_BYTES: Final = 8
+_NEVER_PAGED: Final = (COUNTER, HYPERLOGLOG)
+_SIGN: Final = 1 << 63
+_ALL_BITS: Final = (1 << 64) - 1
+_BITS: Final = Struct(">Q")
+_SCORE: Final = Struct(">d")
+_MINUS_ZERO: Final = score_of(-0.0)
+_IN_PAGED_RECORDS: Final = msgspec.msgpack.encode(Paged(bytes(ID_BYTES), b"", 0, 0, 0, (), 2))[:4]
+
+_name: Final = attrgetter("name")
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(list[tuple[Actor, Counter, int, UnpagedValue]]).decode
+
+Named = dict[bytes, Cells]
+"""Name → its cells."""
+
+
+def can_be_paged(name: bytes) -> bool:
+    return name > EXPIRY and name[:1] not in _NEVER_PAGED
+
+
+def is_paged(record: Record | None) -> bool:
+    return record is not None and bool(record.cells) and are_paged(record.cells)
+
+
+def are_paged(cells: Cells) -> bool:
+    """Either all types of a record are paged, or none is."""
+    for cell in reversed(cells):
+        if cell.name[:1] not in _NEVER_PAGED:
+            return type(cell.value) is Paged
+    return False
+
+
+def roots_of(cells: Cells) -> list[bytes]:
+    """Of all trees that these cells name."""
+    found = [cell.value for cell in cells if isinstance(cell.value, Paged)] if are_paged(cells) else []
+    return [root for paged in found for root in (paged.root, paged.order) if root]
+
+
+def may_be_paged(body: bytes) -> bool:
+    """False for nearly every encoded record that is not."""
+    return _IN_PAGED_RECORDS in body
+
+
+def roots_in(body: bytes) -> list[bytes]:
+    """The same of an encoded record, which is rarely decoded unless it is paged. What is no record has none."""
+    try:
+        return roots_of(decode_record(body).cells) if may_be_paged(body) else []
+    except msgspec.DecodeError:
+        return []
+
+
+def paged_in(cell: Cell) -> Paged:
+    assert isinstance(cell.value, Paged), "the cell stands for a tree"
+    return cell.value
+
+
+def hidden_before(record: Record, now_ms: int) -> int:
+    """The HLC time before which cells of a paged record have expired; 0: none has."""
+    cells = [
+        Cell(cell.name, cell.actor, 1, paged_in(cell).oldest) if can_be_paged(cell.name) else cell
+        for cell in record.cells
+    ]
+    found = generation_of(Record(record.clock, record.siblings, tuple(cells)), now_ms)
+    return found.since if found.expired else 0
+
+
+def fanout_of(record: Record) -> int:
+    """Of a paged record."""
+    return paged_in(next(cell for cell in reversed(record.cells) if can_be_paged(cell.name))).fanout
+
+
+def paged_bytes(record: Record | None) -> int:
+    """The size of the cells that a record has in pages."""
+    cells = record.cells if record is not None and is_paged(record) else ()
+    return sum([cell.value.size_bytes for cell in cells if isinstance(cell.value, Paged)])
+
+
+def by_name(cells: Iterable[Cell]) -> Named:
+    return {name: tuple(group) for name, group in groupby(cells, _name)}
+
+
+def cells_in(row: Row) -> Cells:
+    name = row[0]
+    return tuple([Cell(name, *fields) for fields in _decode(row[1])])
+
+
+def size_of(cells: Iterable[Cell]) -> int:
+    return sum([len(one.name) + CELL_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0) for one in cells])
+
+
+def named(pages: PageSet, top: Cell, names: Iterable[bytes]) -> Named:
+    """The cells of those names that exist. `top`: the cell that stands for the tree."""
+    return {name: cells_in(row) for name, row in tree.find_all(pages, paged_in(top).root, names).items()}
+
+
+def cells_since(pages: PageSet, top: Cell, time: int = 0) -> Cells:
+    """All cells that were written at `time` or later."""
+    rows = tree.written_since(pages, paged_in(top).root, time)
+    return tuple([cell for row in rows for cell in cells_in(row) if cell.time >= time])
+
+
+def changed(pages: PageSet, top: Cell | None, before: Named, after: Named, fanout: int) -> Cell | None:
+    """The tree in which the cells `before` are replaced by those `after`. All are of one type. None: it is empty.
+
+    `fanout` counts only for a new tree.
+    """
+    names = [name for name in {**before, **after} if before.get(name, ()) != after.get(name, ())]
+    if not names:
+        return top
+    kind = names[0][:1]
+    old = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), fanout) if top is None else paged_in(top)
+    rows = {name: _row_of(after[name]) if after.get(name) else None for name in names}
+    root = tree.edited(pages, old.root, rows, old.fanout)
+    if not root:
+        return None
+    gone = [cell for name in names for cell in before.get(name, ())]
+    new = [cell for name in names for cell in after.get(name, ())]
+    order = old.order
+    if kind == SORTED_SET:
+        order = tree.edited(pages, order, _order_edits(names, before, after), old.fanout)
+    _, _, count, oldest, newest = tree.summary(pages, root)
+    size_bytes, writers = old.size_bytes - size_of(gone) + size_of(new), _writers(old, gone, new)
+    return Cell(kind, writers[0][0], 1, newest, Paged(root, order, count, size_bytes, oldest, writers, old.fanout))
+
+
+def built(pages: PageSet, cells: Cells, fanout: int) -> Cell | None:
+    """A new tree with these cells of one type."""
+    return changed(pages, None, {}, by_name(cells), fanout)
+
+
+def split(pages: PageSet, cells: Cells, fanout: int) -> tuple[Cells, dict[bytes, Cell]]:
+    """The cells that are never paged, and a tree for each other type."""
+    kinds = groupby([cell for cell in cells if can_be_paged(cell.name)], lambda cell: cell.name[:1])
+    if are_paged(cells):
+        trees = {kind: next(group) for kind, group in kinds}
+    else:
+        trees = {kind: top for kind, group in kinds if (top := built(pages, tuple(group), fanout))}
+    return tuple([cell for cell in cells if not can_be_paged(cell.name)]), trees
+
+
+def joined(others: Iterable[Cell], more: Iterable[Cell | None]) -> Cells:
+    """Cells of different names, in the order of a record."""
+    return tuple(sorted([*others, *[cell for cell in more if cell is not None]], key=_name))
+
+
+def unpaged(pages: PageSet, record: Record) -> Record:
+    """`record` with all its cells. This reads every page."""
+    if not is_paged(record):
+        return record
+    others, trees = split(pages, record.cells, 0)
+    cells = [cell for top in trees.values() for cell in cells_since(pages, top)]
+    return Record(record.clock, record.siblings, joined(others, cells))
+
+
+def order_key(score: float, member: bytes = b"") -> bytes:
+    """Sorts as (score, member) does."""
+    bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, which it equals.
+    return _BITS.pack(bits ^ _ALL_BITS if bits & _SIGN else bits | _SIGN) + member
+
+
+def entry_in(row: Row) -> tuple[float, bytes]:
+    """The score and member of a row of the second tree."""
+    bits = _BITS.unpack_from(row[0])[0]
+    score = _SCORE.unpack(_BITS.pack(bits ^ _SIGN if bits & _SIGN else bits ^ _ALL_BITS))[0]
+    return -0.0 if row[1] else score, row[0][SCORE_BYTES:]
+
+
+def _order_edits(names: list[bytes], before: Named, after: Named) -> Mapping[bytes, Row | None]:
+    edits: dict[bytes, Row | None] = {}
+    for name in names:
+        old, new = [_order_row(cells[name]) if cells.get(name) else None for cells in (before, after)]
+        if old is not None and old != new:
+            edits[old[0]] = None
+        if new is not None and old != new:
+            edits[new[0]] = new
+    return edits
+
+
+def _order_row(cells: Cells) -> Row:
+    score = value_of(cells)
+    assert isinstance(score, float), "members of a sorted set have scores"
+    return (order_key(score, cells[0].name[1:]), b"-" if score_of(score) == _MINUS_ZERO else b"", 1, 0, 0)
+
+
+def _row_of(cells: Cells) -> Row:
+    times = [cell.time for cell in cells]
+    item = _encode([(cell.actor, cell.counter, cell.time, cell.value) for cell in cells])
+    return (cells[0].name, item, 1, min(times), max(times))
+
+
+def _writers(old: Paged, gone: list[Cell], new: list[Cell]) -> tuple[tuple[Actor, int, int], ...]:
+    counts = {actor: [cells, sums] for actor, cells, sums in old.writers}
+    for step, changed_cells in ((-1, gone), (1, new)):
+        for cell in changed_cells:
+            count = counts.setdefault(cell.actor, [0, 0])
+            count[0] += step
+            if amount_in(cell.value) is not None:
+                count[1] += step
+    return tuple([(actor, cells, sums) for actor, (cells, sums) in sorted(counts.items()) if cells])

@@ -1,0 +1,143 @@
+"""Pages, and the set of them that one operation works with.
+
+A page is a list of rows in the order of their keys. It is immutable, and its id is its level and a hash of its bytes.
+So the id is also its checksum, and a copy from any node or cache is as good as any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+from xxhash import xxh3_128_digest
+
+from quorate.core.errors import StorageError
+
+Row = tuple[bytes, bytes, int, int, int]
+"""(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
+that child's last key, the number of leaf rows below it, and their range of HLC times."""
+Rows = list[Row]
+
+PAGES: Final = b"\xff\xff\xff"
+ID_BYTES: Final = 16
+LEAF: Final = 255
+"""The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
+
+
+def id_of(encoded: bytes) -> bytes:
+    """The id of any bytes. Those of a page begin with an array header and the level, which is below 128."""
+    return bytes([LEAF - (encoded[1] if len(encoded) > 1 else 0)]) + xxh3_128_digest(encoded)[: ID_BYTES - 1]
+
+
+def is_page(encoded: bytes) -> bool:
+    """Tells a page from a record, whose second byte begins a map."""
+    return len(encoded) > 1 and encoded[1] < 0x80
+
+
+def rows_in(encoded: bytes) -> Rows:
+    """Raises `msgspec.DecodeError` if it is no page."""
+    level, rows = _decode(encoded)
+    if not rows or level != encoded[1]:
+        raise msgspec.DecodeError("no page: it is empty, or has an impossible level")
+    return rows
+
+
+def children_in(encoded: bytes) -> list[bytes]:
+    """The ids that an encoded page names. Raises `msgspec.DecodeError`."""
+    below = id_of(encoded)[0] + 1
+    children = [] if below > LEAF else [row[1] for row in rows_in(encoded)]
+    if any(len(child) != ID_BYTES or child[0] != below for child in children):
+        raise msgspec.DecodeError("no page: its children are not one level below it")
+    return children
+
+
+class PagesMissing(StorageError):
+    """An operation needs pages that are not here. It can be repeated when they have been fetched."""
+
+    def __init__(self, pages: PageSet, ids: Sequence[bytes]) -> None:
+        super().__init__("this node lacks a part of the collection")
+        self.pages = pages
+        self.ids = ids
+
+
+def _nothing(page: bytes) -> Rows | None:
+    return None
+
+
+class PageSet:
+    """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
+
+    __slots__ = ("_load", "fetched", "fetched_bytes", "key", "made", "misses", "roots", "shown", "sources")
+
+    def __init__(self, key: bytes = b"", load: Callable[[bytes], Rows | None] = _nothing) -> None:
+        self.key = key
+        """The storage key."""
+        self._load = load
+        self.made: dict[bytes, tuple[Rows, bytes]] = {}
+        """Id → the page, decoded and encoded."""
+        self.sources: dict[bytes, None] = {}
+        """The roots of the stored trees that they were made from."""
+        self.shown: list[bytes] = []
+        """Roots that a reader was given. Their pages are needed even if a later write has replaced them."""
+        self.roots: list[bytes] = []
+        """Of the stored trees that a reader began with."""
+        self.fetched: dict[bytes, Rows] = {}
+        self.fetched_bytes = 0
+        self.misses = 0
+        """How often pages had to be fetched."""
+
+    def find(self, page: bytes) -> Rows | None:
+        made = self.made.get(page)
+        return made[0] if made is not None else self.fetched.get(page) or self._load(page)
+
+    def get(self, page: bytes) -> Rows:
+        rows = self.find(page)
+        if rows is None:
+            raise PagesMissing(self, [page])
+        return rows
+
+    def get_all(self, ids: Sequence[bytes]) -> Iterator[Rows]:
+        """As `get`, but the error names all that are missing, so that one round trip fetches them."""
+        for at, page in enumerate(ids):
+            rows = self.find(page)
+            if rows is None:
+                raise PagesMissing(self, [one for one in ids[at:] if self.find(one) is None])
+            yield rows
+
+    def add(self, level: int, rows: Rows) -> Row:
+        """Make a page. Returns the row that names it in its parent."""
+        encoded = _encode((level, rows))
+        page = id_of(encoded)
+        self.made[page] = (rows, encoded)
+        return row_of(page, rows)
+
+    def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
+        """The ids of the pages that were made and belong to these trees, children before their parents."""
+        made = self.made
+        found = dict.fromkeys([root for root in roots if root in made])
+        waiting = list(found)
+        while waiting:
+            page = waiting.pop()
+            if page[0] != LEAF:
+                children = [row[1] for row in made[page][0] if row[1] in made and row[1] not in found]
+                found.update(dict.fromkeys(children))
+                waiting += children
+        return sorted(found, reverse=True)
+
+    def retain(self, roots: Iterable[bytes]) -> None:
+        """Forget the pages that were made and belong to none of these trees."""
+        self.made = {page: self.made[page] for page in self.made_below(roots)}
+
+
+def page_key(key: bytes, page: bytes = b"") -> bytes:
+    """Where a page of a storage key lies among the records: above all partitions. Without `page`, their prefix."""
+    return PAGES + len(key).to_bytes(2, "big") + key + page
+
+
+def row_of(page: bytes, rows: Rows) -> Row:
+    _, _, counts, oldest, newest = zip(*rows, strict=True)
+    return (rows[-1][0], page, sum(counts), min(oldest), max(newest))

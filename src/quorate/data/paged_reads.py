@@ -1,0 +1,98 @@
+"""Reads of paged collections.
+
+A get returns only the roots of a paged collection. Pages never change, so everything that is read below those roots is
+from one moment. A replica has the pages itself, and other nodes fetch those that they need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from quorate.core import steps
+from quorate.core.errors import CallerError, StorageError
+from quorate.core.limits import COLLECTION_READ_BYTES_MAX
+from quorate.core.pages.layout import paged_in, roots_of
+from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.core.pages.page_set import PagesMissing
+from quorate.core.record_types import Cell
+from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Session
+
+T = TypeVar("T")
+
+
+def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
+    pages = store.pages(*key)
+    pages.roots = pages.roots or roots_of(collection.cells)
+    return PagedMembers(pages, collection)
+
+
+async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
+    """Run `reader` until it lacks no page."""
+    while True:
+        try:
+            return reader()
+        except PagesMissing as missing:
+            failure = await steps.Wait[Failure | None](partial(store.fetch_pages, missing))
+        except StorageError as error:
+            failure = Failure("unavailable", f"this node's disk failed: {error}")
+        if failure is not None:
+            raise Failed(failure)
+
+
+async def look(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
+    """What `reader` finds in the collection that a get has `found`, paged or not."""
+    if found.collection is None or not found.collection.is_paged:
+        return reader(Members(() if found.collection is None else found.collection.cells))
+    return await fetching(session.store, partial(reader, members(session.store, key, found.collection)))
+
+
+def size_in_pages(found: GetResult) -> int:
+    collection = found.collection
+    return paged_in(collection.cells[0]).size_bytes if collection is not None and collection.is_paged else 0
+
+
+async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
+    """`found` with all cells of its collection. Other requests run in between."""
+    collection = found.collection
+    if collection is None or not collection.is_paged:
+        return found
+    paged = members(session.store, key, collection)
+    size_bytes = await fetching(session.store, lambda: paged.shown.size_bytes)
+    if size_bytes > COLLECTION_READ_BYTES_MAX:
+        raise CallerError(TOO_MUCH)
+    session.hold(size_bytes)
+    cells: list[Cell] = []
+    step = paged.chunk_members()
+    for begin in range(0, len(paged), step):
+        if begin:
+            await session.pause()
+        cells += await fetching(session.store, partial(paged.slice, begin, begin + step))
+    return replace(found, collection=replace(collection, cells=tuple(cells), marks=()) if cells else None)
+
+
+async def get_whole(session: Session, key: Key) -> GetResult:
+    return await whole(session, key, await session.get(key))
+
+
+async def put(session: Session, request: PutRequest) -> PutResult:
+    """A put whose refusal has the whole value that the key holds."""
+    return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
+
+
+async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
+    if result.done or result.before is None:
+        return result
+    return replace(result, before=await whole(session, key, result.before))
+
+
+async def with_whole_values(session: Session, bucket: bytes, page: KeysPage) -> KeysPage:
+    if sum(map(size_in_pages, page.results)) > COLLECTION_READ_BYTES_MAX:
+        raise CallerError(f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; ask for fewer, or no values")
+    pairs = zip(page.keys, page.results, strict=False)
+    return replace(page, results=[await whole(session, (bucket, key), found) for key, found in pairs])

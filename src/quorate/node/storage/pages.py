@@ -1,0 +1,265 @@
+"""The pages of this node's large collections (`core.pages`). Each storage key has its own.
+
+Invariants:
+- If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
+- A record or hint is stored only if its roots are, so a root is all that has to be checked.
+- `node.healing.page_collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.errors import StorageError
+from quorate.core.limits import (
+    PAGE_CACHE_BYTES,
+    PAGED_KEYS_NOTED_MAX,
+    PAGES_PUSHED_BYTES_MAX,
+    PAGES_PUSHED_MAX,
+    PAGES_STAGED_MS,
+)
+from quorate.core.messages import FLAG_CHANGES_CELLS, Message, PagesPush
+from quorate.core.pages.layout import is_paged, roots_in, roots_of
+from quorate.core.pages.merge import synced
+from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, children_in, id_of, page_key, rows_in
+from quorate.core.pages.puts import as_contested
+from quorate.core.ports import Clock
+from quorate.core.record import Record
+from quorate.core.steps import Wait
+from quorate.node.storage.commit_queue import CommitQueue
+
+log: Final = logging.getLogger(__name__)
+
+_CACHED_PAGE_BYTES: Final = 300
+"""What Python takes for an entry beside the page."""
+_URGENT: Final = 1 << 62
+"""As `PageStore.written`: the collector should check the key's pages soon."""
+
+
+class Guard:
+    """The pages of one key that were used since a collection of its pages began."""
+
+    __slots__ = ("roots", "written")
+
+    def __init__(self, roots: Iterable[bytes]) -> None:
+        self.roots = dict.fromkeys(roots)
+        """These stay, with all pages below them."""
+        self.written: set[bytes] = set()
+        """These stay. Each page below them was written too, or belongs to one of `roots`."""
+
+
+def _ignore(*arguments: object) -> None:
+    pass
+
+
+class PageStore:
+    """Every method may raise `StorageError`."""
+
+    def __init__(self, commits: CommitQueue, clock: Clock, count: Callable[[str], None]) -> None:
+        self._commits = commits
+        self._clock = clock
+        self._count = count
+        self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
+        """Id → a page of any key, encoded and perhaps decoded. It need not be stored here."""
+        self._cached_bytes = 0
+        self.guards: dict[bytes, Guard] = {}
+        self.written: dict[bytes, int] = {}
+        """Storage key → bytes of pages that were written since the last collection."""
+        self.on_written: Callable[[], None] = _ignore
+        self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _ignore
+        """`node.peers.page_transfer.PageTransfer.fetch`"""
+        self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
+        """Storage key → trees that no record names yet, and until when they stay."""
+        self.defer: Callable[[int, Message, float, PagesMissing], None] = _ignore
+        """Fetch the pages that a member's message needs, and deliver it again. The number is its age."""
+
+    def of(self, key: bytes) -> PageSet:
+        return PageSet(key, partial(self._rows, key))
+
+    def encoded(self, key: bytes, page: bytes) -> bytes | None:
+        """The stored page, checked."""
+        stored = self._commits.get(page_key(key, page))
+        if stored is not None and id_of(stored) != page:
+            self.discard_damaged(key, page)
+            return None
+        return stored
+
+    def discard_damaged(self, key: bytes, page: bytes) -> None:
+        self._count("records_damaged")
+        log.error("a page of a stored collection is damaged; another replica restores it if it can (key %r)", key)
+        self.remove(key, page)
+        self._restore(key, [page])
+
+    def restore(self, error: StorageError) -> None:
+        """A write has failed. If pages were missing below a stored root, fetch them, and check the others."""
+        if isinstance(error, PagesMissing):
+            self._restore(error.pages.key, error.ids)
+
+    def _restore(self, key: bytes, ids: Sequence[bytes]) -> None:
+        self.written[key] = _URGENT
+        self.on_written()
+        self.fetch(key, ids, 0, _ignore)
+
+    def _rows(self, key: bytes, page: bytes) -> Rows | None:
+        encoded, rows = self._cache.get(page) or (self.encoded(key, page), None)
+        if rows is not None:
+            self._cache.move_to_end(page)
+        elif encoded is not None:
+            try:
+                rows = rows_in(encoded)
+            except msgspec.DecodeError:
+                self._count("records_unreadable")
+                return None
+            self.remember(page, encoded, rows)
+        return rows
+
+    def cached(self, page: bytes) -> bytes | None:
+        return self._cache[page][0] if page in self._cache else None
+
+    def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
+        if len(encoded) > PAGE_CACHE_BYTES >> 3:
+            return
+        if self._cache.pop(page, None) is None:
+            self._cached_bytes += len(encoded) + _CACHED_PAGE_BYTES
+        self._cache[page] = (encoded, rows)
+        while self._cached_bytes > PAGE_CACHE_BYTES:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
+
+    def keeps(self, key: bytes, root: bytes) -> bool:
+        """True if this tree is stored. Then it stays for `PAGES_KEPT_MS` at least."""
+        if self._commits.get(page_key(key, root)) is None:
+            return False
+        guard = self.guards.get(key)
+        if guard is not None and root not in guard.written:
+            guard.roots[root] = None
+        return True
+
+    def _require(self, key: bytes, roots: Iterable[bytes]) -> None:
+        missing = [root for root in roots if not self.keeps(key, root)]
+        if missing:
+            raise PagesMissing(self.of(key), missing)
+
+    def require(self, key: bytes, record: Record) -> None:
+        """Raise `PagesMissing` unless `record` can be stored."""
+        self._require(key, roots_of(record.cells))
+
+    def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
+        """What `require` would raise for an encoded record."""
+        try:
+            self._require(key, roots_in(body))
+        except PagesMissing as missing:
+            return missing
+        return None
+
+    def defers(self, member: int, message: Message, age_ms: float, key: bytes, body: bytes) -> bool:
+        """True if the record in `message` names pages that are not here. The message comes again when they are."""
+        try:
+            missing = self.lacking(key, body)
+        except StorageError:
+            return True  # The message is lost.
+        if missing is not None:
+            self.defer(member, message, age_ms, missing)
+        return missing is not None
+
+    def fetched(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
+        """Wait until the pages of a record from `member` are stored. False: that has failed."""
+
+        def start(resume: Callable[[bool], None]) -> None:
+            try:
+                missing = self.lacking(key, body)
+            except StorageError:
+                resume(False)
+                return
+            if missing is None:
+                resume(True)
+            else:
+                self.fetch(key, missing.ids, member, resume)
+
+        return Wait(start)
+
+    def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
+        """Keep these trees for `PAGES_STAGED_MS`, though no record names them yet."""
+        staged = self._staged.pop(key, ({}, 0.0))[0]
+        for root in instead_of:
+            staged.pop(root, None)
+        staged.update(dict.fromkeys(roots))
+        self._staged[key] = (staged, self._clock.monotonic_ms() + PAGES_STAGED_MS)
+        if len(self._staged) > PAGED_KEYS_NOTED_MAX:
+            del self._staged[next(iter(self._staged))]
+
+    def staged(self, key: bytes) -> list[bytes]:
+        if key in self._staged and self._staged[key][1] < self._clock.monotonic_ms():
+            del self._staged[key]
+        return list(self._staged[key][0]) if key in self._staged else []
+
+    def take_restored(self, key: bytes, encoded: bytes) -> None:
+        """Store a page of a backup, after its children. Raises `PagesMissing`, `msgspec.DecodeError`."""
+        children, page = children_in(encoded), id_of(encoded)
+        self._require(key, children)
+        self.put(key, page, encoded)
+        self.stage(key, [page], children)
+
+    def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
+        """Queue the pages that were made for `record`. Returns them for the nodes that are sent the record next."""
+        key, roots = pages.key, [*roots_of(record.cells), *pages.shown]
+        if not roots:
+            return None
+        sources = list(dict.fromkeys([*pages.sources, *[root for root in roots if root not in pages.made]]))
+        self._require(key, sources)
+        made = []
+        for page in pages.made_below(roots):
+            rows, encoded = pages.made[page]
+            self.put(key, page, encoded)
+            self.remember(page, encoded, rows)
+            made.append(encoded)
+        fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
+        return PagesPush(key, sources, made) if made and fits else None
+
+    def take(self, push: PagesPush) -> None:
+        """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
+        is_complete = all(self.keeps(push.key, root) for root in push.sources)
+        for encoded in push.pages:
+            if is_complete:
+                self.put(push.key, id_of(encoded), encoded)
+            else:
+                self.remember(id_of(encoded), encoded)
+
+    def put(self, key: bytes, page: bytes, encoded: bytes) -> None:
+        """The caller has made sure that its children are stored, and that they stay."""
+        self._commits.put(page_key(key, page), encoded, False, _ignore, None)
+        guard = self.guards.get(key)
+        if guard is not None:
+            guard.written.add(page)
+        if key in self.written:
+            self.written[key] += len(encoded)
+        elif len(self.written) < PAGED_KEYS_NOTED_MAX:  # The collector's walk finds the others.
+            self.written[key] = len(encoded)
+            self.on_written()
+
+    def remove(self, key: bytes, page: bytes) -> None:
+        self._commits.put(page_key(key, page), None, False, _ignore, None)
+
+    def synced(self, key: bytes, left: Record, right: Record) -> Record:
+        """`sync` of two records of `key`, whose pages are here. The pages of the result are stored."""
+        if not is_paged(left) and not is_paged(right):
+            return sync(left, right)
+        pages = self.of(key)
+        try:
+            merged = synced(pages, left, right)
+        except PagesMissing as missing:
+            self.restore(missing)
+            raise
+        if merged is not left and merged is not right and is_paged(merged):
+            self.commit(pages, merged)
+        return merged
+
+    def contested(self, key: bytes, merged: Record, flags: int) -> Record:
+        """`merged` in the form that `core.quorum.second_round.told` needs for a write with these flags."""
+        return merged if flags & FLAG_CHANGES_CELLS or not is_paged(merged) else as_contested(self.of(key), merged)

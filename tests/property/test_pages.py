@@ -1,0 +1,134 @@
+"""Paged collections against unpaged ones: the same writes and merges must give the same cells, replies and reads."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.core.causality.actor import make_actor
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
+from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.missed_writes import replies_of
+from quorate.core.cells import EXPIRY, HASH, SORTED_SET, score_of
+from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
+from quorate.core.pages import layout, tree
+from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.members import Members, PagedMembers
+from quorate.core.pages.merge import synced
+from quorate.core.pages.page_set import PageSet, Row
+from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.sorted_sets import PagedSortedSet, Place, SortedSet
+from quorate.core.store import got
+
+FANOUT = 2
+
+keys = st.integers(0, 60).map(lambda number: b"%d" % number)
+batches = st.lists(
+    st.dictionaries(keys, st.none() | st.sampled_from([b"", b"v", bytes(3_000)]), max_size=40), max_size=8
+)
+
+
+def row(key: bytes, item: bytes) -> Row:
+    return (key, item, 1, len(item), len(item))
+
+
+@given(batches, st.sampled_from([2, 3, 32]))
+def test_a_tree_depends_only_on_its_rows(edits: list[dict[bytes, bytes | None]], fanout: int):
+    pages, root, model = PageSet(), tree.EMPTY, dict[bytes, Row]()
+    for batch in edits:
+        rows = {key: None if item is None else row(key, item) for key, item in batch.items()}
+        before, old_root = model, root
+        model = {key: one for key, one in sorted({**model, **rows}.items()) if one is not None}
+        root = tree.edited(pages, root, rows, fanout)
+        assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
+        assert list(tree.between(pages, root, 1, 30)) == list(model.values())[1:30]
+        assert tree.find_all(pages, root, batch) == {key: model[key] for key in batch if key in model}
+        assert tree.index(pages, root, b"3") == sum(key < b"3" for key in model)
+        pairs = [(before.get(key), model.get(key)) for key in sorted({*before, *model})]
+        assert list(tree.differences(pages, old_root, root)) == [(old, new) for old, new in pairs if old != new]
+
+
+def changes_of(kind: bytes, action: str, members: list[int], amount: int) -> tuple[Change, ...]:
+    value = score_of(amount * -0.5) if kind == SORTED_SET else b"%d" % amount
+    names = [kind + b"%d" % member for member in members]
+    if action == "fill":
+        return tuple(Change(ASSIGN, kind + b"%d" % member, value) for member in range(members[0], members[0] + 12))
+    if action == "add":
+        return tuple(Change(ADD, name, value if kind == SORTED_SET else amount) for name in names)
+    if action == "remove":
+        return tuple(Change(REMOVE, name) for name in names)
+    return tuple(Change(ASSIGN, name, value, IF_ABSENT if action == "create" else 0) for name in names)
+
+
+replicas = st.integers(0, 2)
+actions = st.sampled_from(["fill", "fill", "add", "add", "remove", "assign", "create"])
+members = st.lists(st.integers(0, 15), min_size=1, max_size=6)
+kinds = st.sampled_from([SORTED_SET] * 5 + [HASH])
+writes = st.builds(changes_of, kinds, actions, members, st.integers(0, 4))
+whole_keys = st.sampled_from([DELETE, (Change(EXCHANGE, b"", b"text"),)])
+steps = st.lists(
+    st.one_of(
+        st.tuples(st.just("write"), replicas, writes),
+        st.tuples(st.just("write"), replicas, writes | whole_keys),
+        st.tuples(st.just("expire"), replicas, st.sampled_from([0, 1_000, 5_000])),
+        st.tuples(st.just("merge"), replicas, replicas),
+        st.tuples(st.just("wait"), replicas, st.sampled_from([2_000, EXPIRED_KEPT_MS])),
+    ),
+    min_size=10,
+    max_size=30,
+)
+
+
+def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int) -> None:
+    found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
+    assert (found.context, found.siblings, found.own_expiry_ms) == (
+        expected.context,
+        expected.siblings,
+        expected.own_expiry_ms,
+    )
+    if found.collection is None or not found.collection.is_paged:
+        assert found.collection == expected.collection
+        return
+    assert expected.collection is not None
+    cells = expected.collection.cells
+    shown, model = PagedMembers(pages, found.collection), Members(cells)
+    assert (tuple(shown.each()), len(shown)) == (cells, len(model))
+    names = [cells[0].name[:1] + b"%d" % member for member in range(8)]
+    assert shown.all_named(names) == model.all_named(names)
+    assert shown.between(names[1], names[5], 3, reverse=True) == model.between(names[1], names[5], 3, reverse=True)
+    if cells[0].name[:1] == SORTED_SET:
+        ranked, ranked_model = PagedSortedSet(shown), SortedSet(cells)
+        assert repr(ranked.by_rank(0, 99)) == repr(ranked_model.ranked)
+        assert ranked.rank(b"5") == ranked_model.rank(b"5")
+        for place in (Place(0.0, False), Place(-0.0, True), Place(-1.0, True)):
+            assert ranked.score_index(place) == ranked_model.score_index(place)
+
+
+@settings(max_examples=150)
+@given(steps, st.sampled_from([0, 3_000]), st.booleans())
+def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], ttl_ms: int, apart: bool):
+    pages, now_ms, ticks = PageSet(), 1_000_000, count()
+    plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
+    rules = Rules(ttl_ms, apart_since_ms=int(apart))
+    for step, at, argument in history:
+        if step == "wait":
+            now_ms += argument
+        elif step == "merge":
+            merged = synced(pages, paged[at], paged[argument])
+            assert encode_record(merged) == encode_record(synced(pages, paged[argument], paged[at]))
+            plain[at], paged[at] = sync(plain[at], plain[argument]), merged
+        else:
+            changes = argument if step == "write" else (Change(ASSIGN, EXPIRY, argument and now_ms + argument),)
+            event = (make_actor(at + 1, 1), (now_ms << LOGICAL_BITS) + next(ticks), now_ms)
+            model, write = (
+                CellWrite(plain[at], *event, rules),
+                RecordWrite(pages, paged[at], changes, event, rules, FANOUT),
+            )
+            assert repr(replies_of(write.cells, [changes])) == repr(replies_of(model, [changes]))
+            plain[at], paged[at] = model.result(), write.result()
+        assert layout.unpaged(pages, decode_record(encode_record(paged[at]))) == plain[at]
+        assert_reads_alike(pages, paged[at], plain[at], now_ms)
