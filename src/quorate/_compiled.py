@@ -36,9 +36,11 @@ CONSTANTS: Final = (
     "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
     "quorate/adapters/storage/rocksdb_options.py",
+    "quorate/api/resp/scan_cursors.py",
     "quorate/api/resp/scripting/scripts.py",
     "quorate/api/resp/subscriptions.py",
     "quorate/core/changes.py",
+    "quorate/core/databases.py",
     "quorate/core/feature_level.py",
     "quorate/core/membership/silence.py",
     "quorate/core/messages.py",
@@ -51,6 +53,7 @@ CONSTANTS: Final = (
     "quorate/core/wire/compression.py",
     "quorate/core/wire/handshake.py",
     "quorate/data/types/cells.py",
+    "quorate/node/serving/live_buckets.py",
 )
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 
