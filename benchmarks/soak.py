@@ -28,6 +28,8 @@ from quorate.core.errors import QuorateError
 
 PEAK_WORKERS = 64
 TICK_S = 0.001
+TIMEOUT_MS = 30_000
+"""Long, so that a slow put counts in the latency, and not as a failure."""
 IN_FLIGHT_MAX = 20_000
 """A put that would exceed this counts as failed."""
 CURVES = {"keys": "keys on disk", "disk_mib": "MiB on disk", "memory_mib": "MiB of memory", "p99_ms": "p99, ms"}
@@ -102,7 +104,7 @@ def main() -> None:
 
 
 async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
-    async with quorate.aio.connect(nodes.address()) as client:
+    async with quorate.aio.connect(nodes.address(), timeout_ms=TIMEOUT_MS) as client:
         sessions = Sessions(client.bucket("sessions"), options)
         rate_per_s = options.rate or await sessions.peak_per_s(options.window) / 2
         say(f"offering {rate_per_s:,.0f} new keys a second for {options.minutes:g} minutes")
