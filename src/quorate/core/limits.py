@@ -393,7 +393,7 @@ SWEEP_CHUNK_PARTITIONS: Final = 8
 """What a sweep reads in one turn of the loop, whichever comes first. The engine also passes over removed keys."""
 SWEEP_PAUSE_MS: Final = 50.0
 """The longest pause between two chunks of a sweep. A large store has shorter ones, so that a pass ends in time."""
-SWEEP_RECORDS_PER_S: Final = 5_000
+SWEEP_RECORDS_PER_S: Final = 1_000
 """If a short `grace` would have the sweep read more than this, passes are up to `COLLECT_QUIET_MS` apart."""
 
 # Disk space.
