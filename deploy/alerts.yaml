@@ -100,7 +100,9 @@ groups:
           summary: "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | humanizeDuration }}"
 
       - alert: QuorateCertificateExpires
-        expr: quorate_certificate_expires_seconds - time() < 7 * 86400
+        expr: |
+          quorate_certificate_expires_seconds - time() < 7 * 86400
+            or quorate_peer_certificate_expires_seconds - time() < 7 * 86400
         for: 1h
         labels:
           severity: warning
@@ -123,6 +125,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free; at 2% it refuses writes"
+
+      - alert: QuorateStoreDamaged
+        expr: quorate_store_damaged > 0 or time() - quorate_store_rebuilt_seconds < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file in its store"
 
       - alert: QuorateRecordsDamaged
         expr: quorate_damaged_records > 0

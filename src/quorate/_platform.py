@@ -30,7 +30,9 @@ from typing import Any, Final, Literal
 
 MEMORY_FOLDER: Final = Path("/dev/shm")
 MEMORY_FILE_BYTES_MAX: Final = 8_192
-CONTROL_GROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
+_CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
+_OWN_GROUPS: Final = Path("/proc/self/cgroup")
+_DESCRIPTORS: Final = Path("/proc/self/fd")
 _THREADS: Final = Path("/proc/self/task")
 _NOT_SUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
@@ -247,10 +249,34 @@ def processor_name() -> str:
     return os.uname().machine
 
 
-def memory_bytes(limits: Iterable[Path] = CONTROL_GROUP_LIMITS) -> int:
+def deleted_open_file(path: Path) -> Path | None:
+    """A path by which a deleted file can be read while this process has it open. None if there is none."""
+    with suppress(OSError):
+        for descriptor in _DESCRIPTORS.iterdir():
+            with suppress(OSError):  # It was closed in the meantime.
+                if str(descriptor.readlink()) == f"{path.resolve()} (deleted)":
+                    return descriptor
+    return None
+
+
+def control_group_limits(root: Path = _CONTROL_GROUPS, own_groups: Path = _OWN_GROUPS) -> list[Path]:
+    """The files that may limit this process's memory: those of its control group, and of all groups above that."""
+    groups = {"": "/", "memory": "/"}
+    with suppress(OSError, ValueError):
+        for line in own_groups.read_text().splitlines():
+            _, controllers, group = line.split(":", 2)
+            groups.update(dict.fromkeys(groups.keys() & controllers.split(","), group))
+    found = []
+    for controller, name in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):  # Versions 2 and 1.
+        own = Path(groups[controller].lstrip("/"))
+        found += [root / controller / folder / name for folder in (own, *own.parents)]
+    return found
+
+
+def memory_bytes(limits: Iterable[Path] | None = None) -> int:
     """The machine's memory, or the limit of this process's control group if that is lower."""
     found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    for limit in limits:
+    for limit in control_group_limits() if limits is None else limits:
         with suppress(OSError, ValueError):  # There is no such group, or no limit ("max").
             found = min(found, int(limit.read_text()))
     return found

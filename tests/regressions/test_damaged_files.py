@@ -219,13 +219,18 @@ def test_a_real_node_starts_says_what_it_found_and_answers_nothing_wrong(
 
 
 def test_a_real_node_refuses_with_one_line(node: dict[str, bytes], tmp_path: Path) -> None:
+    flipped = bytes([node["identity.json"][0] ^ 1]) + node["identity.json"][1:]
+    done = run_cli("start", "--data", str(lay_out(tmp_path / "n1", {**node, "identity.json": flipped})))
+    message = done.stderr.decode()
+    assert done.returncode == 1 and str(tmp_path / "n1") in message and "damaged" in message
+    assert len(message.splitlines()) == 1 and "restore" in message
+
+
+def test_a_real_node_rebuilds_its_list_of_tables(node: dict[str, bytes], tmp_path: Path) -> None:
     manifest = next(name for name in node if "MANIFEST" in name)
-    for name in ("identity.json", "store/rocksdb/CURRENT", manifest):
-        flipped = bytes([node[name][0] ^ 1]) + node[name][1:]
-        done = run_cli("start", "--data", str(lay_out(tmp_path / "n1", {**node, name: flipped})))
-        message = done.stderr.decode()
-        assert done.returncode == 1 and str(tmp_path / "n1") in message and "damaged" in message
-        assert len(message.splitlines()) == 1 and ("restore" in message or "Move the directory away" in message)
+    flipped = bytes([node[manifest][0] ^ 1]) + node[manifest][1:]
+    log, answers = started(lay_out(tmp_path / "n1", {**node, manifest: flipped}))
+    assert "rebuilt" in log and answers.keys() == WRITTEN.keys()
 
 
 def test_a_damaged_document_in_a_table_is_refused_with_the_next_step(node: dict[str, bytes], tmp_path: Path) -> None:
@@ -239,7 +244,7 @@ def test_a_damaged_document_in_a_table_is_refused_with_the_next_step(node: dict[
     done = run_cli("start", "--data", str(path))
     message = done.stderr.decode()
     assert done.returncode == 1 and "Traceback" not in message
-    assert f"a stored block in {path / 'store'} is damaged" in message and "start the node with an empty" in message
+    assert f"the store in {path / 'store'} is damaged" in message and "start the node with an empty" in message
 
 
 def _tables_of_documents(store: Path) -> list[Path]:

@@ -80,3 +80,11 @@ def test_bits_flip_in_records_in_hints_and_in_saved_trees() -> None:
         damaged += outcome.reached.get("hints_damaged", 0)
     assert any("the hint" in said for said in what) and any("tree:" in said for said in what)
     assert any("the hint" not in said and "tree:" not in said for said in what) and damaged
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 6])
+def test_stores_with_a_bad_block_are_rebuilt_and_nothing_is_lost(seed: int) -> None:
+    options = SimOptions(nodes=3, seconds=12, clients=2, register_clients=seed % 2, regions=1, faults=("bad block",))
+    outcome = run(seed, options)
+    assert outcome.faults["bad block"] and outcome.violations == []

@@ -102,6 +102,14 @@ class StartupError(QuorateError):
     """A node cannot start; the message names the cause and the next step."""
 
 
+class DamagedStore(StartupError):
+    """The store's files are damaged. `reason` is the cause without advice."""
+
+    def __init__(self, message: str, reason: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
 class NewerFormat(StartupError):
     """A newer version has written a file or directory. It must not be changed, skipped, or treated as damaged."""
 

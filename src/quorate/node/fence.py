@@ -10,12 +10,14 @@ from enum import IntEnum
 
 
 class Cause(IntEnum):
-    """The gravest first. Only `DISK_FULL` ever ends without a restart."""
+    """The gravest first. Those from `DISK_FULL` on end without a restart."""
 
     ENDED = 0
     """It is no member any more, or another process lives with its identity."""
     DISK_FAILED = 1
     DISK_FULL = 2
+    DISK_BEHIND = 3
+    """The engine has too much to flush or merge."""
 
 
 class Fence:
@@ -28,7 +30,7 @@ class Fence:
         self.reason = ""
         """The gravest reason, for people; empty: the node is not fenced."""
         self.broken = ""
-        """The same, unless the disk is merely full."""
+        """The same, unless the disk is merely full or behind."""
 
     def put_up(self, cause: Cause, reason: str) -> bool:
         """Fence the node. False: it was fenced for that already, and the first reason stands."""
@@ -48,4 +50,4 @@ class Fence:
     def _settle(self) -> None:
         gravest = min(self._reasons, default=Cause.DISK_FULL)
         self.reason = self._reasons.get(gravest, "")
-        self.broken = "" if gravest == Cause.DISK_FULL else self.reason
+        self.broken = "" if gravest >= Cause.DISK_FULL else self.reason

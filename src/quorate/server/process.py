@@ -10,18 +10,21 @@ immediately, which the store survives like any crash.
 
 A node that is no longer a member stops automatically. If it has handed over all its data, its directory is retired, and
 the exit code is 0. If it was removed, or another process runs as the same node, the exit code is 1.
+
+A node whose store is damaged stops, has it rebuilt, and starts again in the same process (`directory.healing`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import uvloop
 
@@ -32,10 +35,11 @@ from quorate._process import settle_allocator, settle_garbage_collector
 from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
+from quorate.adapters.storage.failures import damaged_store
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http.server import HttpServer
 from quorate.api.resp.server import RespServer
-from quorate.core.errors import QuorateError, StartupError, StorageError
+from quorate.core.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
 from quorate.core.limits import CLIENT_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX
 from quorate.core.ports import Clock, Engine
 from quorate.core.ring.metadata import of_value, read_ring
@@ -60,16 +64,21 @@ from quorate.server.network.client_ports import open_port
 from quorate.server.network.draining import drain
 from quorate.server.network.listeners import BACKLOG, bind
 from quorate.server.network.logins import make_logins
-from quorate.server.network.peer_certificate import peer_tls, renewing
+from quorate.server.network.peer_certificate import PeerCertificate, peer_tls
 from quorate.server.runtime.compactor import Compactor
 from quorate.server.runtime.loop_lag import LoopLag
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode
+from quorate.server.runtime.write_backlog import follow_backlog
 from quorate.server.settings.cache_memory import cache_bytes
 from quorate.server.settings.own_addresses import settle_addresses
 from quorate.server.settings.reloading import Reloading
+
+if TYPE_CHECKING:
+    from quorate.adapters.storage.rocksdb import RocksDbEngine
+    from quorate.server.directory.healing import StoreHealing
 
 FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
 """Descriptors: all connections that the limits allow, and plenty for the store."""
@@ -103,37 +112,62 @@ def run_node(
         upgrade_directory(configuration, locked)
 
     directory = DataDirectory.open(Path(configuration.data), prepare=upgrade)
+    healing: StoreHealing | None = None
+
+    def process(standing: Standing, tls: ClientTls | None) -> NodeProcess:
+        nonlocal healing
+        if standing.identity.engine != "memory":
+            from quorate.server.directory import healing as module  # noqa: PLC0415 - loads RocksDB
+
+            healing = healing or module.StoreHealing(directory.store_path)
+            healing.alone = len(standing.cluster.ring.members) == 1
+        parts = (wrap_engine, clock, supervised, load, tls, healing)
+        return NodeProcess(configuration, standing, directory, attached, *parts)
+
     try:
-        refuse_retired(directory.path)
-        is_new = directory.identity() is None
-        settled = settle_addresses(configuration, is_new)
-        others = configuration.join or configuration.peers
-        joins = bool(others) and is_new
-        joined = wait_to_be_joined(settled, directory, attached) if joins else None
-        if joins and joined is None:
-            return 0
-        standing = identify(settled, directory, joined)
-        _log_as(configuration, standing.identity.name, attached)
-        tls = ClientTls.configured(configuration)
-        if others and not joins:
-            tls_of_peers, secret = peer_tls(configuration), configuration.secret
-            check_membership(others, standing.identity, standing.cluster, tls_of_peers, secret)
-        # The transport binds the peer port itself; here it is only asked whether it can. Keeping it would leave peers
-        # that connect too early in a queue that is not served yet.
-        bind(standing.listen["peer"], "peer").close()
-        with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
-            for warning in standing.warnings:
-                log.warning("%s", warning)
-            if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
-                log.warning("%s", fault)
-            establish(standing, directory)
-            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                process = NodeProcess(
-                    configuration, standing, directory, attached, wrap_engine, clock, supervised, load, tls
-                )
-                return runner.run(process.run(clients, web))
+        while True:
+            try:
+                return _start(configuration, directory, attached, process)
+            except DamagedStore as damage:
+                assert healing is not None, "only a store on a disk can be damaged"
+                healing.rebuild(damage)
+            gc.unfreeze()  # The stopped node's caches must not stay in memory.
     finally:
         directory.close()
+
+
+def _start(
+    configuration: NodeConfiguration,
+    directory: DataDirectory,
+    attached: bool,
+    process: Callable[[Standing, ClientTls | None], NodeProcess],
+) -> int:
+    """Run the node once; returns the exit code. Raises `DamagedStore`."""
+    refuse_retired(directory.path)
+    is_new = directory.identity() is None
+    settled = settle_addresses(configuration, is_new)
+    others = configuration.join or configuration.peers
+    joins = bool(others) and is_new
+    joined = wait_to_be_joined(settled, directory, attached) if joins else None
+    if joins and joined is None:
+        return 0
+    standing = identify(settled, directory, joined)
+    _log_as(configuration, standing.identity.name, attached)
+    tls = ClientTls.configured(configuration)
+    if others and not joins:
+        tls_of_peers, secret = peer_tls(configuration), configuration.secret
+        check_membership(others, standing.identity, standing.cluster, tls_of_peers, secret)
+    # The transport binds the peer port itself; here it is only asked whether it can. Keeping it would leave peers
+    # that connect too early in a queue that is not served yet.
+    bind(standing.listen["peer"], "peer").close()
+    with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
+        for warning in standing.warnings:
+            log.warning("%s", warning)
+        if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
+            log.warning("%s", fault)
+        establish(standing, directory)
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(process(standing, tls).run(clients, web))
 
 
 class NodeProcess:
@@ -150,8 +184,13 @@ class NodeProcess:
         supervised: bool = False,
         load: Callable[[], NodeConfiguration] | None = None,
         tls: ClientTls | None = None,
+        healing: StoreHealing | None = None,
     ) -> None:
         self._tls = tls
+        self._healing = healing
+        """None if the data is in memory."""
+        self._peer_certificate = PeerCertificate(configuration)
+        self._tasks: list[asyncio.Task[None]] = []
         self._supervised = supervised
         self._supervision: Supervision | None = None
         self._configuration = configuration
@@ -166,12 +205,11 @@ class NodeProcess:
         self._events = EventWriter(standing.identity.name)
         self._stopping: asyncio.Event
         self._exit_code = 0
-        self._copy_store: Callable[[Path, Callable[[], None]], None] | None = None
-        """Copies the store; None if it is in memory."""
+        self._store: RocksDbEngine | None = None
         self._compactor: Compactor | None = None
 
     async def run(self, clients: socket.socket, web: socket.socket) -> int:
-        """Serve until the process is stopped; returns the exit code."""
+        """Serve until the process is stopped; returns the exit code. Raises `DamagedStore`."""
         self._stopping = asyncio.Event()
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
@@ -183,7 +221,11 @@ class NodeProcess:
             engine = self._wrap_engine(engine)
         try:
             await self._serve(loop, scheduler, engine, clients, web)
+        except DamagedBlock as error:
+            raise damaged_store(self._directory.store_path, str(error.__cause__ or error)) from None
         finally:
+            for task in self._tasks:
+                task.cancel()
             scheduler.close()  # Whatever is under way ends here, and not at the closed store.
             if self._compactor is not None:
                 self._compactor.stop()
@@ -191,7 +233,10 @@ class NodeProcess:
                 engine.close()
             except StorageError as error:
                 log.error("the store did not close cleanly: %s", error)
-                raise
+                if self._healing is None or not self._healing.found:
+                    raise
+        if self._healing is not None and self._healing.found:
+            raise damaged_store(self._directory.store_path, self._healing.found)
         log.info("stopped")
         self._events.emit("stopped")
         return self._exit_code
@@ -215,6 +260,7 @@ class NodeProcess:
         node.on_refused = lambda reason: self._on_refused(node, reason)
         ready = asyncio.Event()
         node.start(ready.set)
+        self._watch_store(node)
         if not await unless_stopped(ready, self._stopping):
             return
         copy = self._follow_ring(node, transport)
@@ -229,8 +275,7 @@ class NodeProcess:
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
-        connect = cast(Callable[[], asyncio.Protocol], resp.connect)
-        waiting = min(BACKLOG, self._files // 4)
+        connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
         settle_garbage_collector()
@@ -246,6 +291,14 @@ class NodeProcess:
             backups.stop()
         await copy.written()
         node.stop()  # Last: the hash trees that it saves must stay true.
+
+    def _watch_store(self, node: Node) -> None:
+        if self._store is not None and self._healing is not None:
+            self._healing.begin(node)
+            self._tasks += [
+                asyncio.create_task(self._healing.watch(node, self._store, self._stopping)),
+                asyncio.create_task(follow_backlog(node, self._store.write_backlog)),
+            ]
 
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
         """Keep older programs away from the directory and the peer port, before anything of a new level is written.
@@ -270,7 +323,9 @@ class NodeProcess:
 
     def _follow_ring(self, node: Node, transport: TcpTransport) -> RingCopy:
         """Have each newer ring written down, and its secrets used; and certificates that were renewed."""
-        self._reloading.read_files.append(renewing(self._configuration, transport.use_tls))
+        self._peer_certificate.use = transport.use_tls
+        self._reloading.read_files.append(self._peer_certificate.reload)
+        self._tasks.append(asyncio.create_task(self._peer_certificate.follow_files()))
         node.watch_ring(
             SecretsInUse(self._configuration.secret, self._configuration.data, transport.use_credentials).on_ring
         )
@@ -329,10 +384,10 @@ class NodeProcess:
             self._compactor.start(lambda: node.fence.broken)
 
     def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:
-        if self._copy_store is None:
+        if self._store is None:
             return None
         copy = self._directory.store_path / "backup"
-        return BackupService(self._standing.identity, node, self._copy_store, copy, scheduler)
+        return BackupService(self._standing.identity, node, self._store.copy_to, copy, scheduler)
 
     def _make_interfaces(
         self, node: Node, clock: Clock, scheduler: LoopScheduler, backups: BackupService | None
@@ -372,6 +427,7 @@ class NodeProcess:
     def _facts(self, node: Node, lag: LoopLag, resp: RespServer, http: HttpServer) -> Facts:
         """What one scrape of the metrics reads."""
         identity, ring = self._standing.identity, read_ring(node.ring())
+        peer_valid_s = self._peer_certificate.tls.valid_s
         return Facts(
             report=node.report(),
             measures=node.measures,
@@ -388,6 +444,8 @@ class NodeProcess:
             disk_bytes=None if self._compactor is None else self._compactor.usage.disk_bytes,
             compactions=0 if self._compactor is None else self._compactor.compactions,
             certificate_expires_s=None if self._tls is None else self._tls.certificate.expires_s,
+            peer_certificate_expires_s=None if peer_valid_s is None else peer_valid_s[1],
+            store_rebuilt_s=None if self._healing is None else self._healing.rebuilt_s,
             unencrypted=sum(not client.encrypted for client in resp.connections.values())
             + sum(not client.encrypted for client in http.clients),
         )
@@ -397,7 +455,7 @@ class NodeProcess:
         return TcpTransport(
             identity=PeerIdentity(identity.cluster_id, identity.number, identity.node_id, identity.name),
             credentials=credentials_of(of_value(cluster.founding()).secrets),
-            tls=peer_tls(self._configuration),
+            tls=self._peer_certificate.tls,
             members=cluster.ring.members,
             clock=clock,
             rng=rng,
@@ -408,18 +466,13 @@ class NodeProcess:
         )
 
     def _open_engine(self, scheduler: LoopScheduler) -> Engine:
-        if self._standing.identity.engine == "memory":
+        if self._healing is None:
             from quorate.adapters.storage.memory import MemoryEngine  # noqa: PLC0415 - only one engine is paid for
 
             return MemoryEngine(scheduler)
-        from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415
-
-        engine = RocksDbEngine(
-            self._directory.store_path, scheduler.deliver, block_cache_bytes=self._cache_bytes.blocks
-        )
-        self._copy_store = engine.copy_to
-        self._compactor = Compactor(engine.space())
-        return engine
+        self._store = self._healing.open(scheduler.deliver, self._cache_bytes.blocks)
+        self._compactor = Compactor(self._store.space())
+        return self._store
 
     def _check_store(self, node: Node) -> None:
         """The store has a ring of its own, which is, or was, this node's (a store moved between directories is not).

@@ -20,7 +20,7 @@ from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.cell_client import CLIENTS_MAX
-from quorate_testing.sim.faults import KINDS
+from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS
 from quorate_testing.sim.mixed.features import FEATURES
 from quorate_testing.sim.mutants.registry import mutants
 from quorate_testing.sim.options import SimOptions
@@ -41,7 +41,7 @@ def _listed(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, .
 
 
 def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return KINDS if text is None else _listed(text, KINDS, "fault")
+    return KINDS if text is None else _listed(text, ALL_KINDS, "fault")
 
 
 def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
@@ -98,7 +98,12 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--keys", type=click.IntRange(1, 1000), default=5, show_default=True, help="In each of three buckets.")
 @click.option("--cold-keys", type=click.IntRange(0, 10_000), default=40, show_default=True, help="Seldom used ones.")
 @click.option("--durability", type=click.Choice(["os", "fsync"]), help="By default each seed chooses.")
-@click.option("--faults", callback=_fault_kinds, metavar="A,B,…", help="Kinds that may occur, or 'none'. Default: all.")
+@click.option(
+    "--faults",
+    callback=_fault_kinds,
+    metavar="A,B,…",
+    help="Kinds that may occur, or 'none'. Default: all but 'bad block'.",
+)
 @click.option("--skip", callback=_fault_names, metavar="F1-F9,M2", help="Single faults that are not to happen.")
 @click.option("--mutant", callback=_mutant, default="", metavar="NAME", help="Plant this bug, which a check must find.")
 @click.option("--mutants", is_flag=True, is_eager=True, expose_value=False, callback=_list_mutants, help="List them.")

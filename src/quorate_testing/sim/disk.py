@@ -9,6 +9,8 @@ A disk can fail (`fail_with`): reads, writes or syncs raise an error for as long
 the engine on it is what RocksDB does: after a failed write or sync it
 refuses both for the rest of its life, even on a disk that has healed, and a write that failed may be stored or not.
 
+A block can go bad (`break_block`), as `faults.bad_blocks` describes.
+
 Invariants:
 - Batches survive in order: if one is there, so are all before it.
 - A flipped bit stays flipped until its record is written again; no report tells of it.
@@ -26,7 +28,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 
-from quorate.core.errors import StorageError
+from quorate.core.errors import DamagedBlock, StorageError
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
@@ -59,6 +61,22 @@ class Picture:
         """The store had been closed."""
 
 
+class BadBlock:
+    """Neighbouring keys that cannot be read."""
+
+    def __init__(self, space: Space, keys: list[bytes], writes_until_merge: int) -> None:
+        self.space = space
+        self.keys = keys
+        self.writes_until_merge = writes_until_merge
+        self.shadowed: set[bytes] = set()
+        """Keys that were written since. A get finds them before it reaches the block."""
+        self.found_by = ""
+
+    def error(self, by: str) -> DamagedBlock:
+        self.found_by = self.found_by or by
+        return DamagedBlock("a block on the disk does not match its checksum", "")
+
+
 class Disk:
     """What one machine has on its disk, over all incarnations of its process."""
 
@@ -89,6 +107,7 @@ class Disk:
         self._clean = True
         self._suspect = False
         self._witness = Witness.AGREES
+        self.bad_block: BadBlock | None = None
 
     def picture(self) -> Picture:
         """A snapshot, which needs no stop."""
@@ -98,6 +117,7 @@ class Disk:
         """Hold what `picture` shows. A machine that was not `restarted` remembers that there was more."""
         copy = Picture(picture.values, picture.keys, picture.clean)
         self.values, self.keys = copy.values, copy.keys
+        self.bad_block = None
         self._undo.clear()
         self._written_back = 0
         self._fresh, self._clean = False, picture.clean
@@ -121,7 +141,7 @@ class Disk:
     @property
     def failing(self) -> bool:
         """Does any operation fail, or is it not there, so that no store can be opened on it?"""
-        return bool(self._failures) or self.detached
+        return bool(self._failures) or self.detached or self.bad_block is not None
 
     def fill(self, free: float) -> None:
         """Only this share of it is free from now on."""
@@ -162,6 +182,13 @@ class Disk:
         stored = bytearray(self.values[space][key])
         stored[bit // 8 % len(stored)] ^= 1 << bit % 8
         self.values[space][key] = bytes(stored)
+
+    def break_block(self, block: BadBlock) -> None:
+        """Lose the keys of `block`. Reads of them fail until the disk is `set_back`."""
+        self.write_back()
+        for key in block.keys:
+            self._set(block.space, key, None)
+        self.bad_block = block
 
     def write_back(self) -> None:
         """So much time passes that the operating system has written everything by itself."""
@@ -217,6 +244,11 @@ class Disk:
 
     def attempt(self, batch: Sequence[WriteOperation]) -> None:
         """Apply a batch, if the disk takes it. Raises `StorageError`; then it may have been applied, or not."""
+        if (block := self.bad_block) is not None:
+            block.writes_until_merge -= 1
+            if block.writes_until_merge < 0:
+                raise block.error("a merge")
+            block.shadowed.update(key for space, key, _ in batch if space == block.space)
         failure = self._failures.get("write")
         if failure is None or self._stores_failed_writes:
             self.apply(batch)
@@ -272,6 +304,9 @@ class SimEngine:
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         self._check_read()
+        block = self._disk.bad_block
+        if block is not None and space == block.space and key in block.keys and key not in block.shadowed:
+            raise block.error("a read")
         return self._disk.values[space].get(key)
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
@@ -281,12 +316,19 @@ class SimEngine:
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]
         found = keys[bisect_left(keys, start) : bisect_left(keys, end)] if start < end else []
-        return self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)])
+        block = self._disk.bad_block
+        if block is not None and space == block.space and start <= block.keys[-1] and block.keys[0] < end:
+            found = [key for key in found if (key > block.keys[-1] if reverse else key < block.keys[0])]
+        else:
+            block = None
+        return self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
 
-    def _pairs(self, pairs: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    def _pairs(self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None) -> Iterator[tuple[bytes, bytes]]:
         for pair in pairs:
             self._check_read()
             yield pair
+        if block is not None:
+            raise block.error("a scan")
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()

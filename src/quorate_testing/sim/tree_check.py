@@ -18,6 +18,8 @@ from quorate_testing.sim.history import Violation
 
 def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violation]:
     """Violations of T on the member `number`; `when` says which moment this is."""
+    if disk.bad_block is not None:
+        return []  # The trees still count the keys that were in the block.
     digests, unclear = _digests(node, disk)
     trees = node.trees
     expected: dict[tuple[int, int], HashTree] = {}

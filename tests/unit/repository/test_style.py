@@ -17,13 +17,15 @@ LONG_FUNCTIONS: frozenset[str] = frozenset()
 """`path::function`."""
 PATIENT_FILES = frozenset(
     {
+        "src/quorate/adapters/storage/rocksdb_flush.py",
         "src/quorate/server/directory/data_directory.py",
         "src/quorate/cli/connections/cluster_link.py",
         "src/quorate/cli/connections/link.py",
     }
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
-on at a change of membership asks again now and then, and one with a time limit until that is reached."""
+on at a change of membership asks again now and then, and one with a time limit until that is reached; closing a store
+polls for the end of its flush, because RocksDB's own wait can hang."""
 TOP_LEVEL_TESTS = frozenset({"test_restoring.py"})
 """Scripts that reproduce bugs import its helpers by this path."""
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate._platform import memory_bytes
+from quorate._platform import control_group_limits, memory_bytes
 from quorate.core.limits import MIB
 from quorate.server.settings.cache_memory import CacheBytes, cache_bytes
 
@@ -40,3 +40,20 @@ def test_the_memory_is_what_the_control_group_allows_and_never_more_than_the_mac
     assert memory_bytes([]) == machine
     assert memory_bytes([loose, none, absent]) == machine
     assert memory_bytes([absent, none, tight, loose]) == 1048576
+
+
+@pytest.mark.parametrize(
+    ("line", "file"),
+    [
+        ("0::/system.slice/quorate.service", "system.slice/quorate.service/memory.max"),
+        ("0::/system.slice/quorate.service", "system.slice/memory.max"),
+        ("4:cpu,memory:/jobs/1", "memory/jobs/1/memory.limit_in_bytes"),
+        ("4:memory:/a/path/of/the/host", "memory/memory.limit_in_bytes"),
+        ("unreadable", "memory.max"),
+    ],
+)
+def test_the_limit_of_the_own_group_or_one_above_counts(tmp_path: Path, line: str, file: str) -> None:
+    (tmp_path / "own").write_text(f"7:pids:/other\n{line}\n")
+    (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / file).write_text("1048576\n")
+    assert memory_bytes(control_group_limits(tmp_path, tmp_path / "own")) == 1048576

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 import time
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 from msgspec.structs import replace
 
+from quorate.adapters.transport.tls import PeerTls
 from quorate.core.errors import StartupError
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
-from quorate.server.network import certificates
+from quorate.server.network import certificates, watched_files
 from quorate.server.network.certificates import ClientTls, read_certificate
+from quorate.server.network.peer_certificate import PeerCertificate
+from quorate.server.settings.reloading import Reloading
 from tests.certificates import DAY_S, Authority
 
 LOCAL = "127.0.0.1:7501"
@@ -124,3 +129,41 @@ def test_passwords_in_clear_text_are_a_warning() -> None:
     assert "clients of 10.0.0.1:7401 may send passwords" in (clear_text_warning(exposed, False, False) or "")
     assert clear_text_warning(exposed, True, False) is None
     assert "Remove tls_optional" in (clear_text_warning(exposed, True, True) or "")
+
+
+def test_a_replaced_peer_certificate_is_used_without_a_signal(
+    authority: Authority, configuration: NodeConfiguration, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watched_files, "CHECK_INTERVAL_S", 0.001)
+    path = configuration.tls_certificate
+    peer = PeerCertificate(
+        NodeConfiguration(peer_certificate=path, peer_key=path, peer_authority=str(tmp_path / "ca.pem"))
+    )
+    first = peer.tls
+    authority.issue(Path(path), "n1", expires_in_s=-10)
+    peer.reload()
+    assert peer.tls is first, "an expired one is refused"
+
+    async def renewed() -> PeerTls:
+        used: asyncio.Queue[PeerTls] = asyncio.Queue()
+        peer.use = used.put_nowait
+        following = asyncio.create_task(peer.follow_files())
+        authority.issue(Path(path), "n1", expires_in_s=90 * DAY_S)
+        found = await asyncio.wait_for(used.get(), 60)
+        following.cancel()
+        return found
+
+    valid_s = asyncio.run(renewed()).valid_s
+    assert valid_s is not None and valid_s[1] > time.time() + 89 * DAY_S
+
+
+@pytest.mark.parametrize("from_the_start", [True, False])
+def test_optional_tls_with_a_client_ca_warns(
+    configuration: NodeConfiguration, tmp_path: Path, caplog: pytest.LogCaptureFixture, from_the_start: bool
+) -> None:
+    optional = replace(configuration, tls_client_ca=str(tmp_path / "ca.pem"), tls_optional=True)
+    first = replace(optional, tls_optional=from_the_start)
+    reloading = Reloading(first, lambda: optional)
+    ClientTls(first).obey(reloading, MagicMock(), MagicMock())
+    reloading.reload()
+    assert sum(one.levelno == logging.WARNING and "tls_client_ca" in one.message for one in caplog.records) == 1

@@ -6,6 +6,8 @@ import fcntl
 import json
 import logging
 import os
+import socket
+import termios
 from collections.abc import Iterator
 
 import pytest
@@ -42,6 +44,21 @@ def test_a_reader_that_sleeps_loses_lines_and_does_not_hold_the_node(pipe: tuple
     assert lines[-1] == b"awake"
     assert lines[-2] == b"(%d lines were dropped because nobody read them)" % dropped
     assert [int(line[:4]) for line in lines[:-2]] == list(range(200 - dropped)), "the rest are whole and in order"
+
+
+@pytest.mark.parametrize("kind", ["socket", "terminal"])
+def test_an_unread_socket_and_a_paused_terminal_do_not_block(kind: str) -> None:
+    reading, writing = os.openpty() if kind == "terminal" else [end.detach() for end in socket.socketpair()]
+    writer = LineWriter(writing)
+    writer.write(b"first")
+    assert os.read(reading, 5) == b"first"
+    if kind == "terminal":
+        termios.tcflow(writing, termios.TCOOFF)
+    for _ in range(5_000):
+        writer.write(b"x" * 1_000)
+    assert writer.dropped and os.get_blocking(writing), "other programs share the descriptor's mode"
+    os.close(reading)
+    os.close(writing)
 
 
 def test_a_reader_that_is_gone_is_no_error(pipe: tuple[int, int]) -> None:

@@ -29,3 +29,7 @@ class Facts(msgspec.Struct, frozen=True):
     compactions: int = 0
     certificate_expires_s: float | None = None
     """When clients no longer accept the node's certificate, in seconds since 1970. None: there is none."""
+    peer_certificate_expires_s: float | None = None
+    """The same for connections between nodes."""
+    store_rebuilt_s: float | None = None
+    """When this process last rebuilt a damaged store, in seconds since 1970."""

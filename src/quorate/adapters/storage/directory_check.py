@@ -29,11 +29,15 @@ class Presence:
         self._current = database / "CURRENT"
         self._places = {path: _place(path) for path in (directory, database)}
 
-    def check(self) -> None:
-        """Raises `StorageError` if what is written now would not be found again, or cannot be written."""
+    def check(self, files: bool = True) -> None:
+        """Raises `StorageError` if what is written now would not be found again, or cannot be written.
+
+        Without `files`, only the directories are checked.
+        """
         try:
             replaced = any(_place(path) != place for path, place in self._places.items())
-            self._current.stat()
+            if files:
+                self._current.stat()
             writable = not os.statvfs(self._directory).f_flag & os.ST_RDONLY
         except OSError as error:
             raise StorageError(

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import DamagedBlock, StartupError, StorageError
+from quorate.core.errors import DamagedBlock, DamagedStore, StartupError, StorageError
 
 _ADVICE: Final = {
     errno.ENOSPC: "free some space, then restart the node",
@@ -26,6 +27,7 @@ _ADVICE: Final = {
     errno.ENOTDIR: "a file stands where a directory is needed: name another data directory",
 }
 _ADVICE_BY_TEXT: Final = {os.strerror(number): (number, advice) for number, advice in _ADVICE.items()}
+_NAMES_A_FILE: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
 
 
 def is_corruption(error: Exception) -> bool:
@@ -36,7 +38,7 @@ def is_corruption(error: Exception) -> bool:
 def is_damage(error: Exception) -> bool:
     """True if a file of the database is corrupt, cut off or missing."""
     text = str(error)
-    return is_corruption(error) or (".sst" in text and os.strerror(errno.ENOENT) in text)
+    return is_corruption(error) or (os.strerror(errno.ENOENT) in text and _NAMES_A_FILE.search(text) is not None)
 
 
 def is_lock(error: Exception) -> bool:
@@ -71,14 +73,19 @@ def sync_error(path: Path, error: Exception) -> StorageError:
     return StorageError(f"cannot bring the log of {path} to the disk: {explain(error)}")
 
 
+def damaged_store(path: Path, reason: str) -> DamagedStore:
+    reason = " ".join(reason.split())  # RocksDB's may have several lines.
+    return DamagedStore(
+        f"the store in {path} is damaged: {reason}. Move the directory away and start the node with an empty one:"
+        " its peers hold the other replicas and will fill it again",
+        reason,
+    )
+
+
 def open_error(path: Path, error: Exception) -> StartupError:
     """For a store that cannot be opened."""
     if is_lock(error):
         return StartupError(f"the data directory {path} is in use by another process; stop that one or name another")
-    if is_corruption(error):
-        text = " ".join(str(error).split())  # RocksDB's may have several lines.
-        return StartupError(
-            f"the store in {path} is damaged: {text}. Move the directory away and start the node with an empty one:"
-            " its peers hold the other replicas and will fill it again"
-        )
+    if is_damage(error):
+        return damaged_store(path, str(error))
     return StartupError(f"cannot open the store in {path}: {explain(error)}")

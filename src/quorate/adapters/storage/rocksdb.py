@@ -32,14 +32,16 @@ from quorate._platform import flush_drive
 from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.background_threads import lower_background_priority
 from quorate.adapters.storage.directory_check import Presence
-from quorate.adapters.storage.failures import open_error, read_error, sync_error, write_error
+from quorate.adapters.storage.failures import is_damage, open_error, read_error, sync_error, write_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
 from quorate.adapters.storage.rocksdb_copy import copy_running_database
+from quorate.adapters.storage.rocksdb_flush import flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_of, open_database
 from quorate.adapters.storage.rocksdb_options import (
     BLOCK_CACHE_BYTES_DEFAULT,
     FAMILY_NAMES,
+    STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
     purging,
 )
@@ -75,16 +77,19 @@ class RocksDbEngine:
         *,
         block_cache_bytes: int = BLOCK_CACHE_BYTES_DEFAULT,
         write_buffer_bytes: int = WRITE_BUFFER_BYTES_DEFAULT,
+        on_torn_log: Callable[[Path], None] = lambda path: None,
     ) -> None:
         self._path = path
         self._closed = False
         self._failure: StorageError | None = None
+        self.damage = ""
+        """The first damage that a read or a merge of tables has met."""
         self._scans: WeakSet[RocksDbScan] = WeakSet()
         self._free_measured = (float("-inf"), 1.0)
         self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
         mark = read_high_water_mark(path)
-        self._database, damaged = open_database(path, block_cache_bytes, write_buffer_bytes, mark)
+        self._database, damaged = open_database(path, block_cache_bytes, write_buffer_bytes, mark, on_torn_log)
         lower_background_priority()
         try:
             self._bind(self._database)
@@ -116,7 +121,7 @@ class RocksDbEngine:
         except StorageError:
             raise
         except Exception as error:
-            raise read_error(self._path, error) from error
+            raise self._read_failed(error) from error
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         if self._closed:
@@ -133,9 +138,9 @@ class RocksDbEngine:
         if start >= end:
             return iter(())
         try:
-            scan = RocksDbScan(self._families[space], self._path, start, end, reverse)
+            scan = RocksDbScan(self._families[space], self._path, start, end, reverse, self._read_failed)
         except Exception as error:
-            raise read_error(self._path, error) from error
+            raise self._read_failed(error) from error
         self._scans.add(scan)
         return scan
 
@@ -177,7 +182,7 @@ class RocksDbEngine:
             try:
                 status = os.statvfs(self._path)
             except OSError as error:
-                raise read_error(self._path, error) from error
+                raise self._read_failed(error) from error
             fraction = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
             self._free_measured = (now, fraction)
         return fraction
@@ -185,6 +190,22 @@ class RocksDbEngine:
     def space(self) -> RocksDbSpace:
         """For a thread of its own, which must have ended before `close`."""
         return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
+
+    def check_place(self) -> None:
+        """Raises `StorageError` if the store's directory is gone, replaced or read-only."""
+        self._presence.check(files=False)
+
+    def tables(self) -> dict[str, int]:
+        """Name → size of the tables that are in use."""
+        return {Path(file["name"]).name: file["size"] for file in self._database.live_files()}
+
+    def write_backlog(self) -> float:
+        """How far flushes and merges are behind. At 1, RocksDB blocks `write`."""
+        return max(
+            int(family.property_value(name) or 0) / limit
+            for family in self._families
+            for name, limit in STALLS_AT.items()
+        )
 
     def purge(self, space: Space) -> None:
         """Remove from the disk what was replaced or deleted in `space`, such as former secrets. Blocks."""
@@ -253,6 +274,7 @@ class RocksDbEngine:
                 write_marker(self._path, settled)
                 self._marker = settled
         except Exception as error:
+            self._note_damage(error)
             raise sync_error(self._path, error) from error
 
     def _mark_failed(self, failure: StorageError) -> None:
@@ -270,7 +292,7 @@ class RocksDbEngine:
         try:
             self._database.flush_wal(True)
             for family in self._families:
-                family.flush()
+                flush_idle(family)
         except Exception as error:
             return sync_error(self._path, error)
         return None
@@ -294,7 +316,16 @@ class RocksDbEngine:
                 continue  # Its flush failed, which `_flush_all` has reported; the handle is closed all the same.
         self._families.clear()
 
+    def _read_failed(self, error: Exception) -> StorageError:
+        self._note_damage(error)
+        return read_error(self._path, error)
+
+    def _note_damage(self, error: Exception) -> None:
+        if not self.damage and is_damage(error):
+            self.damage = " ".join(str(error).split())
+
     def _write_failed(self, error: Exception) -> StorageError:
+        self._note_damage(error)  # After a merge has met a damaged block, RocksDB fails all writes with its error.
         self._failure = failure = write_error(self._path, error)
         self._commit = _failed_commit(failure)
         self._syncer.fail(failure)
@@ -318,7 +349,7 @@ def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None)
         suspect = suspect or (last.state == "open" and witness != Witness.AGREES)
         if witness == Witness.DISAGREES:
             log.warning(
-                "the latest writes are missing in %s: the store was set back to a snapshot, or its log is damaged",
+                "the latest writes are missing in %s: the store was set back to a snapshot, or was damaged",
                 path,
             )
     suspect = suspect or damaged

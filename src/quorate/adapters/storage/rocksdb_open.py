@@ -1,8 +1,7 @@
 """Opening the database, whatever its last user has left: as much as can be read, and word of what cannot.
 
 The log is first read strictly. If something other than an unfinished last record is wrong in it, it is read again up to
-the damage. A database that cannot be opened even so is never emptied by itself: whether peers hold the rest is for the
-operator to know.
+the damage. A database that cannot be opened even so is left as it is, for `salvage`.
 
 Some damage looks like nothing to RocksDB. A log that its reader would not get to the end of is mended before
 (`rocksdb_logs`); a manifest that was cut off is told by its length (`high_water_mark`, as is a log that was cut off).
@@ -11,6 +10,7 @@ Some damage looks like nothing to RocksDB. A log that its reader would not get t
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,7 @@ from quorate.adapters.storage.rocksdb_options import (
     database_options,
     family_options,
 )
-from quorate.core.errors import StartupError
+from quorate.core.errors import DamagedStore
 
 DATABASE_NAME: Final = "rocksdb"
 _CURRENT_BYTES_MAX: Final = 64
@@ -34,15 +34,22 @@ log = logging.getLogger("quorate.storage")
 
 
 def open_database(
-    path: Path, block_cache_bytes: int, write_buffer_bytes: int, mark: HighWaterMark | None
+    path: Path,
+    block_cache_bytes: int,
+    write_buffer_bytes: int,
+    mark: HighWaterMark | None,
+    on_torn_log: Callable[[Path], None],
 ) -> tuple[Rdict, bool]:
-    """The database in `path`/rocksdb, and whether damage says that writes may be missing. Raises `StartupError`."""
+    """The database in `path`/rocksdb, and whether damage says that writes may be missing. Raises `StartupError`.
+
+    `on_torn_log(path)` is called before the log is cut at its damage, and may raise `DamagedStore`.
+    """
     directory = path / DATABASE_NAME
     try:
         directory.mkdir(parents=True, exist_ok=True)
         _refuse_without_current(directory)
         _disarm_logs(directory)
-        cut = mark is not None and _manifest_is_cut(directory, mark)
+        cut = mark is not None and manifest_is_cut(directory, mark)
     except OSError as error:
         raise open_error(path, error) from error
 
@@ -59,7 +66,10 @@ def open_database(
             if is_lock(error) or not is_corruption(error):
                 raise
             torn = str(error)
+            on_torn_log(path)
             database = attempt(SALVAGING_RECOVERY)
+    except DamagedStore:
+        raise
     except Exception as error:
         raise open_error(path, error) from error
     if torn:
@@ -78,7 +88,7 @@ def manifest_of(directory: Path) -> Path | None:
     return directory / name if manifest_number(name) else None
 
 
-def _manifest_is_cut(directory: Path, mark: HighWaterMark) -> bool:
+def manifest_is_cut(directory: Path, mark: HighWaterMark) -> bool:
     manifest = manifest_of(directory)
     if manifest is None or manifest_number(manifest.name) != mark.manifest or not manifest.exists():
         return False
@@ -90,9 +100,10 @@ def _refuse_without_current(directory: Path) -> None:
     if (directory / "CURRENT").exists():
         return
     if any(any(directory.glob(pattern)) for pattern in ("*.sst", "*.log")):
-        raise StartupError(
+        raise DamagedStore(
             f"{directory} holds data but not its file CURRENT; opening it would erase the data. Restore the directory,"
-            " or move it away and start the node with an empty one: its peers will fill it again"
+            " or move it away and start the node with an empty one: its peers will fill it again",
+            "its file CURRENT is missing",
         )
 
 

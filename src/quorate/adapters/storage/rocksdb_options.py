@@ -69,6 +69,16 @@ _MEMTABLE_BLOOM_RATIO: Final = 0.02
 """Of a memtable's size: some 15 bits for each of the smallest records."""
 _TABLE_FILE_BYTES: Final = 64 * MIB
 _INFO_LOG_BYTES_MAX: Final = 1 * MIB
+_MEMTABLES_MAX: Final = 5 * _MEMTABLES_MERGED + 1
+_UNMERGED_TABLES_MAX: Final = 48
+_UNMERGED_BYTES_MAX: Final = 128 * 1024 * MIB
+
+STALLS_AT: Final = {
+    "rocksdb.num-immutable-mem-table": _MEMTABLES_MAX - 1,
+    "rocksdb.num-files-at-level0": _UNMERGED_TABLES_MAX,
+    "rocksdb.estimate-pending-compaction-bytes": _UNMERGED_BYTES_MAX,
+}
+"""Property → the value at which RocksDB delays writes. The node refuses writes well before."""
 
 FAMILY_NAMES: Final = {Space.DATA: "default", Space.META: "meta", Space.HINTS: "hints"}
 """RocksDB's name of each space's column family. DATA has the one that always exists."""
@@ -78,6 +88,9 @@ STRICT_RECOVERY: Final = DBRecoveryMode.tolerate_corrupted_tail_records()
 
 SALVAGING_RECOVERY: Final = DBRecoveryMode.point_in_time()
 """Replay the log up to the first thing wrong in it: what a loss of power leaves is a prefix of the writes."""
+
+SKIPPING_RECOVERY: Final = DBRecoveryMode.skip_any_corrupted_record()
+"""Replay all intact records of the log. Only for a store that is then known to have lost writes."""
 
 
 def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRecoveryMode) -> Options:
@@ -108,7 +121,10 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.set_write_buffer_size(write_buffer_bytes // _MEMTABLES_IN_BUDGET)
     options.set_min_write_buffer_number_to_merge(_MEMTABLES_MERGED)
-    options.set_max_write_buffer_number(3 * _MEMTABLES_MERGED)
+    options.set_max_write_buffer_number(_MEMTABLES_MAX)
+    options.set_level_zero_slowdown_writes_trigger(_UNMERGED_TABLES_MAX)
+    options.set_level_zero_stop_writes_trigger(2 * _UNMERGED_TABLES_MAX)
+    options.set_soft_pending_compaction_bytes_limit(_UNMERGED_BYTES_MAX)
     options.set_memtable_prefix_bloom_ratio(_MEMTABLE_BLOOM_RATIO)
     options.set_memtable_whole_key_filtering(True)
     options.set_arena_block_size(256 * KIB)

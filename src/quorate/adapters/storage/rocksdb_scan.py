@@ -10,7 +10,7 @@ would look like the end of the data; and a generator, which would end silently w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from rocksdict import Rdict, RdictIter, ReadOptions
@@ -25,9 +25,18 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
     Raises `StorageError` if a read fails or the engine was closed.
     """
 
-    __slots__ = ("__weakref__", "_closed_early", "_end", "_iterator", "_path", "_reverse", "_start")
+    __slots__ = ("__weakref__", "_closed_early", "_end", "_iterator", "_on_error", "_path", "_reverse", "_start")
 
-    def __init__(self, family: Rdict, path: Path, start: bytes, end: bytes, reverse: bool = False) -> None:
+    def __init__(
+        self,
+        family: Rdict,
+        path: Path,
+        start: bytes,
+        end: bytes,
+        reverse: bool = False,
+        on_error: Callable[[Exception], object] = lambda error: None,
+    ) -> None:
+        self._on_error = on_error
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
         # RocksDB keeps a pointer to these bytes, and the binding does not keep the bytes.
@@ -63,6 +72,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         try:
             iterator.status()
         except Exception as error:
+            self._on_error(error)
             failure = read_error(self._path, error)
         del iterator  # The traceback must not keep it: it would keep the database open.
         if failure is not None:

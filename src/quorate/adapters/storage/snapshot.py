@@ -7,20 +7,24 @@ checksum of each block that it reads.
 
 from __future__ import annotations
 
+import re
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from rocksdict import AccessType, Cache, Rdict
+from rocksdict import AccessType, Cache, Options, Rdict
 
 from quorate.adapters.storage.failures import read_error
+from quorate.adapters.storage.high_water_mark import manifest_number
 from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm
+from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
     SALVAGING_RECOVERY,
+    SKIPPING_RECOVERY,
     STRICT_RECOVERY,
     database_options,
     family_options,
@@ -42,7 +46,8 @@ class Snapshot:
     """The store in `directory`. Raises `StorageError` if it cannot be read. Close it after use.
 
     `of_node`: it is the store of a stopped node, whose log may be torn. It is read up to the damage, as a start does.
-    `damaged`: open it even if tables are missing or cut off; reads that need them raise `DamagedBlock`.
+    `damaged`: open it even if tables are missing or cut off; reads that need them raise `DamagedBlock`. A node's log is
+    then read beyond its damage.
     `without_manifest`: go by the intact tables that are there. Only scans are right then, as levels are unknown.
     """
 
@@ -50,20 +55,26 @@ class Snapshot:
         self, directory: Path, of_node: bool = False, damaged: bool = False, without_manifest: bool = False
     ) -> None:
         self._directory = directory
+        self.dropped_tables: list[str] = []
+        """Those that are not intact, if it goes without a manifest."""
         self._whole_tables: Snapshot | None = None
         try:
             self._links = tempfile.TemporaryDirectory(prefix="quorate-")
         except FileNotFoundError:  # A container may have no place for temporary files but its volume.
             self._links = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
         cache = Cache(_CACHE_BYTES)
-        options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY if of_node else STRICT_RECOVERY)
+        of_torn_log = SKIPPING_RECOVERY if damaged or without_manifest else SALVAGING_RECOVERY
+        options = database_options(cache, _CACHE_BYTES, of_torn_log if of_node else STRICT_RECOVERY)
         options.set_max_open_files(_OPEN_FILES_MAX)
         options.set_paranoid_checks(not damaged)
         families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}
         try:
             _link(directory, Path(self._links.name))
             if without_manifest:
-                _make_manifest(Path(self._links.name))
+                _declare_families(directory, Path(self._links.name))
+                self.dropped_tables = _make_manifest(Path(self._links.name))
+            elif damaged:
+                _mend_current(Path(self._links.name))
             self._database = Rdict(self._links.name, options, families, AccessType.read_only(False))
             self._families = [self._database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         except Exception as error:
@@ -90,6 +101,10 @@ class Snapshot:
             for key, _ in self._whole_tables.scan(space, start, end):
                 yield key
 
+    def sequence(self) -> int:
+        """RocksDB's number of the last write."""
+        return self._database.latest_sequence_number()
+
     def tables(self) -> list[str]:
         """The names of its files with data; the log is not among them."""
         return sorted(Path(file["name"]).name for file in self._database.live_files())
@@ -106,8 +121,37 @@ class Snapshot:
         self._links.cleanup()
 
 
-def _make_manifest(links: Path) -> None:
-    """Have RocksDB list the intact tables. It moves the other links aside, and changes no file behind a link."""
+def _mend_current(links: Path) -> None:
+    """The file CURRENT only names the newest manifest."""
+    named = manifest_of(links)
+    newest = max(links.glob("MANIFEST-*"), key=lambda file: manifest_number(file.name), default=None)
+    if newest is not None and (named is None or not named.exists()):
+        (links / "CURRENT").unlink(missing_ok=True)
+        (links / "CURRENT").write_text(f"{newest.name}\n")
+
+
+def _declare_families(directory: Path, links: Path) -> None:
+    """Add an empty table for each family. A repair drops the logged writes of families that have no table.
+
+    The log names families by number. RocksDB's file of options lists them in that order.
+    """
+    listed = max(directory.glob("OPTIONS-*"), default=None)
+    names = re.findall(r'\[CFOptions "(\w+)"\]', listed.read_text(errors="replace")) if listed else []
+    if sorted(names) != sorted(FAMILY_NAMES.values()):
+        return
+    scratch = links / "families"
+    with closing(Rdict(str(scratch), Options(raw_mode=True))) as database:
+        for name in names[1:]:
+            with closing(database.create_column_family(name, Options(raw_mode=True))) as family:
+                family.delete(b"")
+                family.flush()
+    last = max((int(file.stem) for file in links.iterdir() if file.stem.isdecimal()), default=0)
+    for number, table in enumerate(sorted(scratch.glob("*.sst")), last + 1):
+        table.rename(links / f"{number:06}.sst")
+
+
+def _make_manifest(links: Path) -> list[str]:
+    """Have RocksDB list the intact tables; returns the names of the others. It changes no file behind a link."""
     for file in [*links.glob("MANIFEST-*"), *links.glob("CURRENT")]:
         file.unlink()
     cache = Cache(_CACHE_BYTES)
@@ -117,6 +161,7 @@ def _make_manifest(links: Path) -> None:
     # Families without a table are unknown by now, and a read-only database cannot add them.
     families = dict.fromkeys(FAMILY_NAMES.values(), options)
     Rdict(str(links), options, families).close()
+    return sorted(table.name for table in links.glob("lost/*.sst") if table.is_symlink())
 
 
 def _link(directory: Path, links: Path) -> None:

@@ -57,6 +57,8 @@ class PeerTls(NamedTuple):
     client: ssl.SSLContext
     channel: bytes
     """Names the connections that this node accepts: see `channel_of`."""
+    valid_s: tuple[float, float] | None = None
+    """From when until when a configured certificate is valid, in seconds since 1970."""
 
 
 def make_tls(files: CertificateFiles | None = None) -> PeerTls:
@@ -141,7 +143,8 @@ def _tls_of_files(files: CertificateFiles) -> PeerTls:
             f"the certificate for connections with other nodes cannot be used: {error}. Check {names}: PEM files with "
             "the certificate, its key without a password, and the authority's certificate"
         ) from None
-    return PeerTls(server, client, _named(certificate.public_bytes(serialization.Encoding.DER)))
+    valid_s = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+    return PeerTls(server, client, _named(certificate.public_bytes(serialization.Encoding.DER)), valid_s)
 
 
 def _no_password(key: Path) -> Callable[[], str]:

@@ -28,6 +28,8 @@ def problems_of(document: Document) -> list[str]:
             states.setdefault((report["state"], report["reason"]), []).append(name)
         if opinion is not None and opinion["state"] != "up":
             seen.setdefault((opinion["state"], opinion["reason"]), []).append(name)
+        if report.get("store_damage"):
+            others.append(f"{name}: {report['store_damage']}")
         if report.get("partitions_being_filled"):
             others.append(_filling_text(name, report))
         if report.get("ring_version", newest) < newest:

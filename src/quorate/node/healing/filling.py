@@ -75,6 +75,8 @@ class Filling:
         """Partition → the (peer, n) that it has been compared with since filling began: was the peer's copy whole?"""
         self._suspect: dict[int, bool] = {}
         """Those of `partitions` that lack a few writes at most."""
+        self.without_source = False
+        """Some partition was filled although none of its other replicas was whole."""
         self.urgent = False
         """There is something to be had from a replica that can be reached."""
         self._began_ms = 0.0
@@ -236,7 +238,8 @@ class Filling:
             if awaited:
                 in_reach = in_reach or awaited[0] not in out_of_reach
             else:
-                del self.partitions[partition]
+                compared = self.partitions.pop(partition)
+                self.without_source |= bool(compared) and not any(compared.values())
         if partitions and not self.partitions:
             self._all_filled()
         return in_reach
@@ -292,7 +295,7 @@ class Filling:
         """It turned out that nothing is missing."""
         self.urgent = False
         if self.partitions:
-            self.partitions = {}
+            self.partitions, self.without_source = {}, True
             self._finished()
 
     def _all_filled(self) -> None:

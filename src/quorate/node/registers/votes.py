@@ -118,6 +118,8 @@ class RegisterVotes:
 
     def _on_damaged(self, key: bytes) -> None:
         """What was accepted under `key` is forgotten. Raises `StorageError`."""
+        if len(self._view.bucket_of(key).placement_of(key).keepers) == 1:
+            return  # No other replica can refill it, and the other keys need not wait.
         self._may_be_new = False
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return

@@ -121,6 +121,7 @@ class Inspection:
             "filling_waits_for": self._peers.names(self._filling.waits_for()),
             "awaits_hints_from": self._peers.names(list(self._filling.owing)),
             "trees": self._storage.trees.report(),
+            "store_damage": self._storage.records.damage.notice,
             "anti_entropy": self._anti_entropy(),
             "sweep": self._sweep(),
             "transfer": self._transfer(),

@@ -1,6 +1,8 @@
 """Refuses clients' writes while a backup is loaded. A write to a key that is not restored yet would build on nothing.
 
 A hold is a lease in memory that `quorate restore` renews on every member, so it ends if the command dies.
+
+Writes are also held while the disk is behind (`server.runtime.write_backlog`).
 """
 
 from __future__ import annotations
@@ -12,6 +14,9 @@ from quorate.core.store import Failure
 
 HOLDS_MAX: Final = 64
 _HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
+_BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
+_DISK: Final = b":"
+"""Stands for the disk among the holds. No bucket has this name."""
 
 
 class WriteHolds:
@@ -32,9 +37,17 @@ class WriteHolds:
             self.until_ms[bucket] = self._clock.monotonic_ms() + duration_ms
         return True
 
+    def slow_down(self, behind: bool) -> None:
+        if behind:
+            self.until_ms[_DISK] = float("inf")
+        else:
+            self.until_ms.pop(_DISK, None)
+
     def refusal(self, bucket: bytes) -> Failure | None:
         self._expire()
-        return _HELD if bucket in self.until_ms or b"" in self.until_ms else None
+        if bucket in self.until_ms or b"" in self.until_ms:
+            return _HELD
+        return _BEHIND if _DISK in self.until_ms else None
 
     def _expire(self) -> None:
         now_ms = self._clock.monotonic_ms()

@@ -32,6 +32,7 @@ from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache, Stored
+from quorate.node.storage.store_damage import StoreDamage
 from quorate.node.storage.trees import Trees
 
 log: Final = logging.getLogger(__name__)
@@ -45,7 +46,7 @@ CommitCallback = Callable[[Any, bool], None]
 class RecordStore:
     """Records by storage key, through the commit queue."""
 
-    __slots__ = ("_cache", "_clock", "_commits", "_count", "_hybrid_clock", "_trees", "decoded", "recent")
+    __slots__ = ("_cache", "_clock", "_commits", "_count", "_hybrid_clock", "_trees", "damage", "decoded", "recent")
 
     def __init__(
         self,
@@ -59,6 +60,7 @@ class RecordStore:
         recent: RecentOperations,
     ) -> None:
         self.recent = recent
+        self.damage = StoreDamage()
         self._commits = commits
         self.decoded = DecodedRecords()
         self._cache = cache
@@ -77,6 +79,8 @@ class RecordStore:
             return found
         stored = self._commits.get(key)
         if stored is None:
+            if self.damage.lost_ranges:
+                self.damage.check_absent(key)
             return None
         found = self._checked(key, stored)
         if remember:

@@ -2,10 +2,6 @@
 
 Invariant: only files that were checked are used. Files that cannot be used are reported, and new connections go on with
 the certificate before them. Open connections keep theirs.
-
-The node looks at the files every few seconds, and takes over changes when they have stopped: a certificate and its key
-are two files, and belong together. Rejected: inotify. It misses changes on network file systems, and a secret of
-Kubernetes changes by a symbolic link in another folder.
 """
 
 from __future__ import annotations
@@ -26,10 +22,10 @@ from quorate.core.errors import StartupError
 from quorate.core.wire.address import split_address
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.json_files import reason
+from quorate.server.network.watched_files import WatchedFiles
 from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.reloading import Reloading
 
-CHECK_INTERVAL_S: Final = 5.0
 EXPIRES_SOON_S: Final = 7 * 86_400
 """As long before it expires, a certificate that is not renewed becomes a warning."""
 _WARNING_INTERVAL_S: Final = 86_400
@@ -141,7 +137,7 @@ class ClientTls:
         self._configuration = configuration
         self.optional = configuration.tls_optional
         """Clients may connect without TLS, too."""
-        self._read = self._versions()
+        self._files = WatchedFiles(configuration.tls_certificate, configuration.tls_key, configuration.tls_client_ca)
         self.certificate = read_certificate(configuration)
         """The newest one that can be used."""
         self._warned_s = 0.0
@@ -171,20 +167,30 @@ class ClientTls:
         """Follow changes of the configuration."""
 
         def apply(configuration: NodeConfiguration) -> None:
-            self.optional = configuration.tls_optional
+            before, self.optional = self.optional, configuration.tls_optional
             if self.optional:
+                if not before:
+                    self._warn_of_optional()
                 return
             for client in [client for client in resp.connections.values() if not client.encrypted]:
                 client.close_after_replies()
             for browser in [browser for browser in http.clients if not browser.encrypted]:
                 browser.force_close() if browser.between_requests() else browser.close()
 
+        self._warn_of_optional()
         reloading.apply.append(apply)
         reloading.read_files.append(self.reload)
 
+    def _warn_of_optional(self) -> None:
+        if self.optional and self._configuration.tls_client_ca:
+            log.warning(
+                "tls_optional admits clients without TLS, and so without the certificate that tls_client_ca requires. "
+                "Remove tls_optional when all clients use TLS"
+            )
+
     def reload(self) -> None:
         """Use the files as they are now, if they can be used."""
-        self._read = self._versions()
+        self._files.mark_read()
         try:
             found = read_certificate(self._configuration)
             if fault := found.fault(time.time()):
@@ -202,15 +208,10 @@ class ClientTls:
             self._following = asyncio.create_task(self._follow())  # Ends with the loop.
 
     async def _follow(self) -> None:
-        before = self._read
         while True:
             self._warn()
-            await asyncio.sleep(CHECK_INTERVAL_S)
-            # On a thread, since a file system may hang.
-            now = await asyncio.to_thread(self._versions)
-            if now == before != self._read:
+            if await self._files.changed():
                 self.reload()
-            before = now
 
     def _warn(self) -> None:
         now_s, certificate = time.time(), self.certificate
@@ -218,15 +219,3 @@ class ClientTls:
             self._warned_s = now_s
             text = certificate.fault(now_s) or certificate.validity()
             log.warning("%s: the node takes over the new file without a restart", text)
-
-    def _versions(self) -> list[tuple[int, int, int] | None]:
-        """What changes when one of the files does."""
-        settings = self._configuration
-        found: list[tuple[int, int, int] | None] = []
-        for name in filter(None, (settings.tls_certificate, settings.tls_key, settings.tls_client_ca)):
-            try:
-                status = Path(name).stat()
-                found.append((status.st_ino, status.st_size, status.st_mtime_ns))
-            except OSError:
-                found.append(None)
-        return found

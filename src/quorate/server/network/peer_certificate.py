@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 from quorate.adapters.transport.tls import CertificateFiles, PeerTls, make_tls
 from quorate.core.errors import StartupError
 from quorate.server.configuration import NodeConfiguration
+from quorate.server.network.watched_files import WatchedFiles
 
 log = logging.getLogger("quorate.server")
 
@@ -21,15 +23,33 @@ def peer_tls(configuration: NodeConfiguration) -> PeerTls:
     return make_tls(CertificateFiles(*map(Path, names)))
 
 
-def renewing(configuration: NodeConfiguration, use: Callable[[PeerTls], None]) -> Callable[[], None]:
-    """Reads the files again, and has new connections use them."""
+class PeerCertificate:
+    """Follows the configured files, as `certificates.ClientTls` does for clients. Raises `StartupError`."""
 
-    def renew() -> None:
-        if not configuration.peer_certificate:
+    def __init__(self, configuration: NodeConfiguration) -> None:
+        self._configuration = configuration
+        self._files = WatchedFiles(configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
+        self.tls = peer_tls(configuration)
+        self.use: Callable[[PeerTls], None] = lambda tls: None
+        """Called with each renewed certificate."""
+
+    def reload(self) -> None:
+        """Have new connections use the files as they are now, if they can be used."""
+        if not self._configuration.peer_certificate:
             return
+        self._files.mark_read()
         try:
-            use(peer_tls(configuration))
+            found = peer_tls(self._configuration)
+            if found.valid_s is not None and not found.valid_s[0] <= time.time() < found.valid_s[1]:
+                raise StartupError(f"{self._configuration.peer_certificate} has expired, or is not valid yet")
         except StartupError as error:
             log.error("new connections with other nodes use the old certificate: %s", error)
+            return
+        self.tls = found
+        self.use(found)
+        log.info("new connections with other nodes use the new certificate")
 
-    return renew
+    async def follow_files(self) -> None:
+        while self._configuration.peer_certificate:
+            if await self._files.changed():
+                self.reload()

@@ -1,6 +1,6 @@
 """Writes a node's log lines and events without ever blocking the node.
 
-A paused terminal, or a parent that does not read, fills the pipe, and a blocking `write` would stall all requests. So
+A paused terminal, a stalled journal or a parent that does not read would block `write`, and with it all requests. So
 output that does not fit is dropped and counted.
 
 Events go to stdout as JSON lines: {"event": "ready", …}. `quorate up` and tests wait for them. Log lines go to stderr
@@ -13,9 +13,14 @@ from __future__ import annotations
 import json
 import logging
 import os
+import socket
 import stat
 import sys
 import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 STDOUT, STDERR = 1, 2
@@ -27,13 +32,31 @@ FIELDS = "fields"
 
 
 class LineWriter:
-    """Writes whole lines to a file descriptor; never blocks if that is a pipe."""
+    """Writes whole lines to a file descriptor; never waits for a pipe, a socket or a terminal."""
 
     def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
         self._rest = b""
         self.dropped = 0
-        if _is_pipe(descriptor):
+        self._send: Callable[[bytes], int] = partial(os.write, descriptor)
+        with suppress(OSError):  # The descriptor is closed.
+            self._stop_blocking(descriptor)
+
+    def _stop_blocking(self, descriptor: int) -> None:
+        """Other programs share the mode of a terminal or socket, so it is left as it is where possible."""
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISSOCK(mode):
+            own = socket.socket(fileno=os.dup(descriptor))
+            weakref.finalize(self, own.close).atexit = False
+            self._send = lambda data: own.send(data, socket.MSG_DONTWAIT)
+        elif os.isatty(descriptor):
+            try:
+                terminal = os.open(os.ttyname(descriptor), os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+            except OSError:  # It belongs to another user, or to a container's host.
+                os.set_blocking(descriptor, False)
+            else:
+                weakref.finalize(self, os.close, terminal).atexit = False
+                self._send = partial(os.write, terminal)
+        elif stat.S_ISFIFO(mode):
             os.set_blocking(descriptor, False)
 
     def write(self, line: bytes) -> None:
@@ -51,7 +74,7 @@ class LineWriter:
         """Write what is left of the last line; True if nothing is."""
         while self._rest:
             try:
-                self._rest = self._rest[os.write(self._descriptor, self._rest) :]
+                self._rest = self._rest[self._send(self._rest) :]
             except BlockingIOError:
                 return False
             except OSError:  # The reader is gone. The node continues without output.
@@ -127,10 +150,3 @@ def set_up_logging(name: str, log_format: str = "text", log_level: str = "info")
     logging.raiseExceptions = False
     logging.basicConfig(level=log_level.upper(), handlers=[LogHandler(name, log_format == "json")], force=True)
     sys.stderr.flush()
-
-
-def _is_pipe(descriptor: int) -> bool:
-    try:
-        return stat.S_ISFIFO(os.fstat(descriptor).st_mode)
-    except OSError:
-        return False

@@ -13,6 +13,7 @@ from quorate_testing.sim.random_streams import Streams
 ONE_DOWN: Final = "one down"
 DAYS: Final = "days"
 BIT_FLIP: Final = "bit flip"
+BAD_BLOCK: Final = "bad block"
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -61,12 +62,14 @@ KINDS: Final = (
     PROPERTIES,
     *OF_REGIONS,
 )
+"""Those that a run draws from by default."""
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK)
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:
     """Which of `kinds` may occur with this seed: about half of them, or the one that was asked for."""
     return [
         kind
-        for kind in KINDS
+        for kind in ALL_KINDS
         if kind in kinds and (len(kinds) == 1 or streams.stream("faults", "enabled", kind).chance(0.5))
     ]

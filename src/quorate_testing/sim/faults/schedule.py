@@ -11,9 +11,10 @@ from __future__ import annotations
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.days import Clients, Days
 from quorate_testing.sim.disk import Picture
+from quorate_testing.sim.faults.bad_blocks import BadBlocks
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.hardware import HardwareFaults
-from quorate_testing.sim.faults.kinds import DAYS, KINDS, MEMBERSHIP, OF_REGIONS, PROPERTIES, SET_BACK, enabled
+from quorate_testing.sim.faults.kinds import ALL_KINDS, DAYS, MEMBERSHIP, OF_REGIONS, PROPERTIES, SET_BACK, enabled
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -52,16 +53,18 @@ class Faults:
         self._hardware = HardwareFaults(scene)
         self._failing_disks = FailingDisks(scene)
         self._older_disks = OlderDisks(scene)
+        self._bad_blocks = BadBlocks(scene)
         self._inject: dict[str, Injector] = {
             **self.processes.injectors(),
             **self._links.injectors(),
             **self._hardware.injectors(),
             **self._failing_disks.injectors(),
             **self._older_disks.injectors(),
+            **self._bad_blocks.injectors(),
             **RegionFaults(scene, self.processes).injectors(),
             DAYS: self._begin_days,
         }
-        assert {*self._inject, MEMBERSHIP, PROPERTIES} == {*KINDS}
+        assert {*self._inject, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
 
     def start(self) -> None:
         self.scene.running = True
@@ -78,6 +81,7 @@ class Faults:
         self._links.heal()
         for number, machine in scene.cluster.machines.items():
             self._hardware.heal(number)
+            self._bad_blocks.heal(number)
             self._older_disks.heal(number)
             self._failing_disks.heal(number)
             if machine.returns:

@@ -1,0 +1,194 @@
+"""Replaces a damaged database with a new one that has all its readable pairs (`readable`).
+
+RocksDB cannot drop one bad block: every merge of that table fails, and then all writes do.
+
+The steps are safe against a crash at any point:
+
+1. The pairs are copied to `rebuilding/`. The damaged database is only read.
+2. Its files are linked into `damaged/N/`, beside the list of the gaps.
+3. The marker says that the store was set back. The node then takes new actors, stops voting, and refills all
+   partitions, as it does after a restore from a snapshot.
+4. The new database takes the place of the old one.
+
+Rejected: a repair in place, which RocksDB does not offer; starting with an empty store (the readable records may be the
+only copies).
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from rocksdict import Cache, Rdict, WriteBatch
+
+from quorate.adapters.storage.atomic_files import replace_file, sync_directory
+from quorate.adapters.storage.failures import damaged_store, explain
+from quorate.adapters.storage.high_water_mark import read_high_water_mark
+from quorate.adapters.storage.readable import END, Gap, readable_pairs
+from quorate.adapters.storage.rocksdb_flush import flush_idle
+from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
+from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, database_options, family_options
+from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.core.errors import DamagedBlock, StorageError
+from quorate.core.limits import MIB
+from quorate.core.ports import Space, Witness
+
+DAMAGED_NAME: Final = "damaged"
+GAPS_NAME: Final = "gaps.json"
+_NEW_NAME: Final = "rebuilding"
+_READY_NAME: Final = "rebuilt"
+_OLD_NAME: Final = "replaced"
+_BATCH_BYTES: Final = MIB
+_MEMORY_BYTES: Final = 64 * MIB
+_FREE_FRACTION_MIN: Final = 0.03
+"""To be left after the copy: a node with less refuses writes."""
+
+
+def prepare(store: Path) -> None:
+    """Before a store is opened: finish an interrupted salvage. Raises `OSError`.
+
+    Raises `DamagedStore` if the manifest has lost its end, because RocksDB would delete the tables that it lacks.
+    """
+    _swap(store)
+    if _manifest_lacks_tables(store):
+        raise damaged_store(store, "the end of its manifest is missing")
+
+
+def refuse_cutting_log(store: Path) -> None:
+    """Raise `DamagedStore` if intact writes follow the damage in the log. RocksDB would discard them."""
+    database = store / DATABASE_NAME
+    with suppress(StorageError), closing(Snapshot(database, of_node=True)) as cut:
+        with closing(Snapshot(database, of_node=True, damaged=True)) as whole:
+            more = whole.sequence() > cut.sequence()
+        if more:
+            raise damaged_store(store, "there is a damaged record in the middle of its log")
+
+
+def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: None) -> tuple[int, list[Gap]]:
+    """Rebuild the closed store. Returns (the number of pairs that were kept, the gaps).
+
+    `check` may refuse by raising `StorageError`. After any `StorageError` or `OSError`, no file has been lost.
+    """
+    _check_room(store)
+    new = store / _NEW_NAME
+    shutil.rmtree(new, ignore_errors=True)
+    gaps: list[Gap] = []
+    try:
+        with closing(_opened(store)) as snapshot:
+            check(snapshot)
+            count = _copy(snapshot, new, gaps.append)
+        _set_aside(store, gaps)
+        last = read_marker(store)
+        incarnation, before = (0, 0) if last is None else (last.incarnation, last.before)
+        write_marker(store, Marker("failed", incarnation, before, 0, True, Witness.DISAGREES))
+        new.rename(store / _READY_NAME)
+    finally:
+        shutil.rmtree(new, ignore_errors=True)
+    _swap(store)
+    return count, gaps
+
+
+def kept_gaps(store: Path) -> list[Gap]:
+    """The gaps of all damaged databases that are still kept. An unreadable list counts as one gap over all keys."""
+    found: list[Gap] = []
+    for folder in sorted((store / DAMAGED_NAME).glob("[0-9]*")):
+        try:
+            found += msgspec.json.decode((folder / GAPS_NAME).read_bytes(), type=list[Gap])
+        except (OSError, msgspec.DecodeError):
+            found.append(Gap(Space.DATA, b"", END))
+    return found
+
+
+def _opened(store: Path) -> Snapshot:
+    database = store / DATABASE_NAME
+    if not _manifest_lacks_tables(store):
+        with suppress(StorageError):
+            return Snapshot(database, of_node=True, damaged=True)
+    snapshot = Snapshot(database, of_node=True, without_manifest=True)
+    if snapshot.dropped_tables:
+        snapshot.close()
+        # Without the manifest, the keys of those tables are unknown, and values that they replaced would return.
+        raise StorageError(f"both its manifest and its table {snapshot.dropped_tables[0]} are damaged")
+    return snapshot
+
+
+def _manifest_lacks_tables(store: Path) -> bool:
+    """A crash leaves unlisted tables too. So this needs a clean stop, or a manifest that is shorter than it was."""
+    database, marker, mark = store / DATABASE_NAME, read_marker(store), read_high_water_mark(store)
+    cut = mark is not None and manifest_is_cut(database, mark)
+    if not (cut or (marker is not None and marker.state == "closed" and manifest_of(database))):
+        return False
+    try:
+        with closing(Snapshot(database, of_node=True, damaged=True)) as snapshot:
+            listed, sequence = set(snapshot.tables()), snapshot.sequence()
+    except DamagedBlock:
+        return True
+    except StorageError:
+        return False
+    present = {table.name for table in database.glob("*.sst")}
+    behind = cut or bool(listed - present) or (marker is not None and sequence < marker.sequence)
+    return behind and bool(present - listed)
+
+
+def _check_room(store: Path) -> None:
+    size = sum(file.stat().st_size for file in (store / DATABASE_NAME).iterdir() if file.is_file())
+    usage = shutil.disk_usage(store)
+    if usage.free - size < usage.total * _FREE_FRACTION_MIN:
+        raise StorageError(f"the disk has no room for a second copy of its {size // MIB} MiB")
+
+
+def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
+    cache = Cache(_BATCH_BYTES)
+    families = {name: family_options(cache, _MEMORY_BYTES) for name in FAMILY_NAMES.values()}
+    count = 0
+    try:
+        with closing(Rdict(str(new), database_options(cache, _MEMORY_BYTES, STRICT_RECOVERY), families)) as database:
+            for space, name in FAMILY_NAMES.items():
+                count += _copy_space(snapshot, space, database, name, on_gap)
+    except StorageError:
+        raise
+    except Exception as error:
+        raise StorageError(f"cannot write to {new}: {explain(error)}") from error
+    sync_directory(new)
+    return count
+
+
+def _copy_space(snapshot: Snapshot, space: Space, database: Rdict, name: str, on_gap: Callable[[Gap], None]) -> int:
+    handle, batch, size, count = database.get_column_family_handle(name), WriteBatch(raw_mode=True), 0, 0
+    for key, value in readable_pairs(snapshot, space, b"", END, on_gap):
+        batch.put(key, value, handle)
+        count, size = count + 1, size + len(key) + len(value)
+        if size >= _BATCH_BYTES:
+            database.write(batch)
+            batch, size = WriteBatch(raw_mode=True), 0
+    database.write(batch)
+    with closing(database.get_column_family(name)) as family:
+        flush_idle(family)
+    return count
+
+
+def _set_aside(store: Path, gaps: list[Gap]) -> None:
+    kept = store / DAMAGED_NAME
+    folder = kept / str(1 + max((int(one.name) for one in kept.glob("*") if one.name.isdecimal()), default=0))
+    folder.mkdir(parents=True)
+    for file in (store / DATABASE_NAME).iterdir():
+        if file.is_file():
+            os.link(file, folder / file.name)
+    replace_file(folder / GAPS_NAME, msgspec.json.encode(gaps))
+    sync_directory(kept)
+
+
+def _swap(store: Path) -> None:
+    """Put a finished database in place, if there is one."""
+    if (store / _READY_NAME).is_dir():
+        with suppress(FileNotFoundError):  # An earlier attempt has moved it.
+            (store / DATABASE_NAME).rename(store / _OLD_NAME)
+        (store / _READY_NAME).rename(store / DATABASE_NAME)
+        sync_directory(store)
+    shutil.rmtree(store / _OLD_NAME, ignore_errors=True)

@@ -1,0 +1,163 @@
+"""Heals a damaged store: the node stops, its store is rebuilt (`adapters.storage.salvage`), and it starts again.
+
+All this happens in one process. Afterwards the node is filled from the other replicas.
+
+The damaged files are kept until other replicas have made up for them. If none can, they stay until an operator deletes
+them, and until then a key that may have been lost is an error, never "not found".
+
+Rejected: swapping the store under a running node. Its caches, trees, hints and votes all assume that the store does
+not change; a start already handles a store that has lost writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from quorate.adapters.storage.failures import open_error
+from quorate.adapters.storage.file_check import broken_files, put_back
+from quorate.adapters.storage.log_sync import Deliver
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
+from quorate.adapters.storage.salvage import DAMAGED_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.core.buckets import DEFAULTS
+from quorate.core.errors import DamagedStore, StartupError, StorageError
+from quorate.core.ports import Space
+from quorate.node.node import Node
+from quorate.node.ring.keeper import LEDGER_KEY
+from quorate.node.view import BucketView
+
+CHECK_INTERVAL_S: Final = 1.0
+REBUILDS_MAX: Final = 5
+"""In `REBUILDS_PERIOD_S`. A disk that needs more is failing, and restarts would only hide that."""
+REBUILDS_PERIOD_S: Final = 3_600
+
+log = logging.getLogger("quorate.storage")
+
+
+class StoreHealing:
+    """Of the store in `path`, over all starts of one process."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._kept = path / DAMAGED_NAME
+        self._rebuilds_s: list[float] = []
+        self._obstacle = ""
+        """Why the store is not rebuilt."""
+        self.alone = False
+        """The cluster has no other member."""
+        self.found = ""
+        """The damage for which the node is stopping."""
+
+    @property
+    def rebuilt_s(self) -> float | None:
+        """When this process last rebuilt the store, in seconds since 1970."""
+        return self._rebuilds_s[-1] if self._rebuilds_s else None
+
+    def open(self, deliver: Deliver, block_cache_bytes: int) -> RocksDbEngine:
+        """Raises `DamagedStore` before RocksDB would discard anything readable, and `StartupError`."""
+        try:
+            prepare(self._path)
+        except OSError as error:
+            raise open_error(self._path, error) from error
+        return RocksDbEngine(self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_cutting_log)
+
+    def rebuild(self, damage: DamagedStore) -> None:
+        """Call while the store is closed, and then start the node. Raises `StartupError` if that is of no use."""
+        self.found = ""
+        self._check_rate()
+        if self._obstacle:
+            raise StartupError(f"{damage} (It cannot be rebuilt: {self._obstacle}.)") from damage
+        log.error("rebuilding the damaged store in %s: %s", self._path, damage.reason)
+        try:
+            count, gaps = salvage(self._path, self._check_ledger)
+        except (StorageError, OSError) as error:
+            self._obstacle = str(error)  # The node still starts if the store opens.
+            return
+        self._rebuilds_s = [*self._rebuilds_s[1 - REBUILDS_MAX :], time.time()]
+        log.warning("rebuilt the store: %d entries were kept, and %d ranges of keys were unreadable", count, len(gaps))
+
+    def begin(self, node: Node) -> None:
+        """Call before the node serves."""
+        damage = node.storage.records.damage
+        damage.lost_ranges = [(gap.start, gap.end) for gap in kept_gaps(self._path) if gap.space == Space.DATA]
+        damage.has_other_replicas = lambda key: _is_replicated(node, node.view.bucket_of(key))
+
+    async def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
+        """Report damage, and set `stopping` to have it healed. Run as a task once the node has started."""
+        damage, refilling = node.storage.records.damage, bool(node.filling.partitions)
+        before = ""
+        while True:
+            found = ""
+            with suppress(StorageError, OSError):  # The whole directory is gone, or fails. That fences the node.
+                found = await self._damage(engine)
+            if stopping.is_set():
+                return
+            self._check_rate()
+            if found:
+                damage.notice = self._damage_notice(found)
+                if not before:
+                    log.error("%s", damage.notice)
+                elif not self._obstacle:  # Only at the second look: RocksDB may have been replacing a file.
+                    self.found = found
+                    stopping.set()
+                    return
+            else:
+                damage.notice = await self._look_at_kept(node, refilling)
+            before = found
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    async def _damage(self, engine: RocksDbEngine) -> str:
+        database, tables = self._path / DATABASE_NAME, engine.tables()
+        broken = await asyncio.to_thread(broken_files, database, tables)
+        engine.check_place()
+        for name in broken:
+            if name in tables and name not in engine.tables():
+                continue  # A merge has replaced it.
+            if name not in tables or not await asyncio.to_thread(put_back, database / name):
+                return f"{name} is missing or cut off"
+            log.error("%s was deleted, and has been written again from the open file", database / name)
+        return engine.damage
+
+    def _damage_notice(self, found: str) -> str:
+        if self._obstacle:
+            return f"the store is damaged ({found}), and cannot be rebuilt: {self._obstacle}. Fix that and restart"
+        return f"the store is damaged ({found}). The node restarts to rebuild it"
+
+    async def _look_at_kept(self, node: Node, refilling: bool) -> str:
+        """Remove the damaged files once they are not needed. Returns the notice."""
+        if await asyncio.to_thread(self._kept.exists):
+            if node.filling.partitions or not node.serves:
+                return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
+            buckets = [node.view.bucket(DEFAULTS), *node.view.named().values()]
+            if not refilling or node.filling.without_source or not all(_is_replicated(node, one) for one in buckets):
+                return (
+                    "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
+                    f"Restore them with `quorate restore --merge`, then delete {self._kept}"
+                )
+            await asyncio.to_thread(shutil.rmtree, self._kept, ignore_errors=True)
+            log.info("the store has healed, and its damaged files were removed")
+        node.storage.records.damage.lost_ranges = []
+        return ""
+
+    def _check_rate(self) -> None:
+        if len(self._rebuilds_s) >= REBUILDS_MAX and time.time() - self._rebuilds_s[0] < REBUILDS_PERIOD_S:
+            self._obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
+
+    def _check_ledger(self, snapshot: Snapshot) -> None:
+        """Only other members can bring back the buckets' properties and the users."""
+        if self.alone:
+            with suppress(StorageError):
+                if snapshot.get(Space.META, LEDGER_KEY) is not None:
+                    return
+            raise StorageError("the cluster's metadata is unreadable, and there is no other member")
+
+
+def _is_replicated(node: Node, bucket: BucketView) -> bool:
+    return bool(node.view.other_numbers) and (bucket.n > 1 or len(bucket.placements[0].keepers) > 1)

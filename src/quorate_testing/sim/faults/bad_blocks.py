@@ -1,0 +1,70 @@
+"""A fault as RocksDB has it: a block of neighbouring keys becomes unreadable.
+
+Reads and scans that reach the block fail. Some writes later a merge of tables meets it, and then all writes fail. The
+node's process notices either, stops, and starts again on a store without the block (`server.directory.healing`).
+"""
+
+from __future__ import annotations
+
+from quorate.core.ports import Space
+from quorate_testing.sim.cluster import Machine
+from quorate_testing.sim.disk import BadBlock
+from quorate_testing.sim.faults.kinds import BAD_BLOCK
+from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+
+CHECK_INTERVAL_MS = 1_000.0
+BLOCK_KEYS = (1, 4, 16, 1_000)
+"""The last stands for a whole table."""
+
+
+class BadBlocks:
+    """Each injector returns what it did, or "" if it did nothing."""
+
+    def __init__(self, scene: Scene) -> None:
+        self._scene = scene
+
+    def injectors(self) -> dict[str, Injector]:
+        return {BAD_BLOCK: self._break}
+
+    def heal(self, number: int) -> None:
+        """Rebuild this machine's store if it has a bad block. Its process is stopped then."""
+        cluster = self._scene.cluster
+        machine = cluster.machines[number]
+        if machine.disk.bad_block is not None:
+            if machine.up:
+                cluster.stop(number)
+            self._scene.history.losses_us.append(cluster.loop.now_us)
+            rebuilt = machine.disk.picture()
+            rebuilt.clean = False  # The hash trees that the stop has saved are wrong.
+            cluster.set_back(number, rebuilt, restarted=False)
+            cluster.copies.leaving.pop(number, None)
+
+    def _break(self, fault: Occurrence) -> str:
+        rng, scene, cluster = fault.rng, self._scene, self._scene.cluster
+        space = rng.choice((Space.DATA, Space.DATA, Space.DATA, Space.HINTS, Space.META))
+        place, size, writes = rng.random(), rng.choice(BLOCK_KEYS), rng.below(200)
+        machine = cluster.machines.get(scene.victim(rng))
+        if machine is None or machine.disk.failing or not machine.disk.keys[space]:
+            return ""
+        if machine.number in cluster.copies.leaving or not scene.can_lose_disk(machine.number):
+            return ""
+        stored = machine.disk.keys[space]
+        keys = stored[int(place * len(stored)) :][:size]
+        scene.history.losses_us.append(cluster.loop.now_us)
+        scene.history.wipes_us.append(cluster.loop.now_us)
+        cluster.copies.leaving[machine.number] = True  # Other faults must not count on its copies.
+        machine.disk.break_block(BadBlock(space, keys, writes))
+        scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+        return f"n{machine.number}, {len(keys)} keys of {space.name}"
+
+    def _check(self, machine: Machine, fault: Occurrence) -> None:
+        block = machine.disk.bad_block
+        if block is None or machine.gone:
+            return
+        if machine.up and not block.found_by:
+            self._scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+            return
+        self.heal(machine.number)
+        self._scene.note(fault, "store rebuilt", f"n{machine.number}, after {block.found_by or 'a restart'}")
+        if not machine.held:
+            self._scene.cluster.start(machine.number)

@@ -1,0 +1,96 @@
+"""Real nodes whose files are damaged heal without an operator, and never answer wrongly."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorate.cli.connections.link import Link
+from quorate.core.errors import QuorateError
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from tests.unit.adapters.test_salvage import harm
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+NOISE = random.Random(1)
+VALUES = {f"{bucket}:{number}": NOISE.randbytes(1_000) for bucket in ("b", "decided") for number in range(100)}
+
+
+def until(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 2 * EVENT_TIMEOUT_S
+    while True:
+        with suppress(QuorateError):
+            if holds():
+                return
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def filled(cluster: Cluster) -> Path:
+    """Write `VALUES`, and stop n1. Returns its store."""
+    with Link(cluster.address()) as link:
+        link.command("KV.BUCKET", "decided", "conflicts=none")
+        for name, value in VALUES.items():
+            until(lambda: link.command("SET", name, value))  # noqa: B023 - it is called at once
+    assert cluster.node(1).terminate() == 0
+    return cluster.plan.data_path(cluster.members[0]) / "store"
+
+
+def tables(store: Path) -> list[Path]:
+    """The last one has the records."""
+    return sorted(store.glob("rocksdb/*.sst"), key=lambda table: table.stat().st_size)
+
+
+def answers(cluster: Cluster) -> dict[str, Any]:
+    """What n1 answers, without the keys for which it reports an error."""
+    found = {}
+    with Link(cluster.address()) as link:
+        for name in VALUES:
+            with suppress(QuorateError):
+                found[name] = link.command("GET", name)
+    assert found.items() <= VALUES.items()
+    return found
+
+
+def notice(cluster: Cluster) -> str:
+    with Link(cluster.address()) as link:
+        return str(link.document("KV.STATUS")["members"][0]["report"]["store_damage"])
+
+
+def test_a_node_that_has_lost_records_and_its_metadata_heals(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(3)
+    store = filled(cluster)
+    *others, records = tables(store)
+    harm(records, "flip")
+    for table in others:
+        table.unlink()
+    cluster.node(1).start()
+    cluster.node(1).wait_for("ready")
+    until(lambda: answers(cluster) == VALUES and not (store / "damaged").exists() and not notice(cluster))
+    cluster.node(2).kill()
+    until(lambda: answers(cluster) == VALUES)
+    with Link(cluster.address()) as link:
+        until(lambda: link.command("SET", "decided:0", "n1 votes again"))
+
+
+def test_a_node_alone_keeps_the_rest_and_does_not_call_lost_keys_absent(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(1)
+    store = filled(cluster)
+    harm(tables(store)[-1], "flip")
+    cluster.node(1).start()
+    until(lambda: answers(cluster) and (store / "damaged").exists())
+    until(lambda: "may be lost" in notice(cluster))
+    until(lambda: len(answers(cluster)) > len(VALUES) - 20)
+    lost = VALUES.keys() - answers(cluster).keys()
+    assert lost
+    shutil.rmtree(store / "damaged")
+    until(lambda: not notice(cluster))
+    with Link(cluster.address()) as link:
+        until(lambda: None in [link.command("GET", name) for name in lost])

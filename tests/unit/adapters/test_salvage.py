@@ -1,0 +1,167 @@
+"""A damaged store is rebuilt from all that is readable in it. Nothing outdated returns, and the loss is reported."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from quorate._platform import deleted_open_file
+from quorate.adapters.storage import salvage as salvage_module
+from quorate.adapters.storage.file_check import broken_files, put_back
+from quorate.adapters.storage.readable import END
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.salvage import kept_gaps, prepare, refuse_cutting_log, salvage
+from quorate.core.errors import DamagedBlock, DamagedStore, StorageError
+from quorate.core.ports import Space, Witness
+from tests.regressions.damage import quick_folder
+
+KEYS = [b"\0\1key %04d" % number for number in range(600)]
+NOISE = random.Random(1)
+LAYERS: list[dict[bytes, bytes | None]] = [
+    {key: NOISE.randbytes(100) for key in KEYS},
+    {**{key: NOISE.randbytes(100) for key in KEYS[::2]}, **dict.fromkeys(KEYS[::10])},
+    {key: NOISE.randbytes(100) for key in KEYS[::7]},
+]
+"""One table each, the oldest first. The second replaces and deletes keys of the first."""
+LATEST = {key: value for key, value in (LAYERS[0] | LAYERS[1] | LAYERS[2]).items() if value is not None}
+
+
+def opened(path: Path) -> closing[RocksDbEngine]:
+    prepare(path)
+    return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_cutting_log))
+
+
+@pytest.fixture(scope="module")
+def original() -> Iterator[Path]:
+    for folder in quick_folder():
+        with opened(folder) as engine:
+            for layer in LAYERS:
+                engine.write([(Space.DATA, key, value) for key, value in layer.items()])
+                engine._families[Space.DATA].flush()
+            engine.write([(Space.META, b"document", b"m"), (Space.HINTS, b"\0\2hint", b"h")])
+        yield folder
+
+
+@pytest.fixture
+def store(original: Path) -> Iterator[Path]:
+    for folder in quick_folder():
+        yield Path(shutil.copytree(original, folder / "store"))
+
+
+def table(store: Path, layer: int) -> Path:
+    return sorted(store.glob("rocksdb/*.sst"))[layer]
+
+
+def harm(file: Path, how: str, place: float = 0.5) -> None:
+    content = bytearray(file.read_bytes())
+    at = int(len(content) * place)
+    content[at] ^= 1
+    if how == "delete":
+        file.unlink()
+    else:
+        file.write_bytes(content[:at] if how == "cut" else content)
+
+
+def contents(store: Path) -> dict[bytes, bytes]:
+    with opened(store) as engine:
+        assert engine.report.witness == Witness.DISAGREES and engine.report.may_have_lost_writes
+        assert (engine.get(Space.META, b"document"), engine.get(Space.HINTS, b"\0\2hint")) == (b"m", b"h")
+        engine.purge(Space.DATA)
+        return dict(engine.scan(Space.DATA, b"", END))
+
+
+@pytest.mark.parametrize("how", ["flip", "cut", "delete"])
+@pytest.mark.parametrize("layer", [0, 1])
+def test_a_damaged_table_costs_only_what_it_may_have_held(store: Path, layer: int, how: str) -> None:
+    harm(table(store, layer), how)
+    _, gaps = salvage(store)
+    found = contents(store)
+    assert found.items() <= LATEST.items(), "no replaced or deleted value returns"
+    lost = LATEST.keys() - found.keys()
+    assert lost and all(any(gap.start <= key < gap.end for gap in gaps) for key in lost)
+    assert lost.isdisjoint(key for newer in LAYERS[layer + 1 :] for key in newer)
+    assert how != "flip" or len(lost) < 50
+    assert kept_gaps(store) == gaps and any(store.glob("damaged/1/*.sst"))
+
+
+@pytest.mark.parametrize("how", ["flip", "cut", "delete"])
+@pytest.mark.parametrize("name", ["MANIFEST-*", "CURRENT"])
+def test_a_damaged_list_of_tables_costs_nothing(store: Path, name: str, how: str) -> None:
+    harm(next(store.glob(f"rocksdb/{name}")), how)
+    with pytest.raises(DamagedStore), opened(store):
+        pass
+    salvage(store)
+    assert contents(store) == LATEST
+
+
+def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None:
+    written = {b"\0\2logged %03d" % number: NOISE.randbytes(1_000) for number in range(200)}
+    with opened(store) as engine:
+        for key, value in written.items():
+            engine.write([(Space.DATA, key, value)])
+        killed = Path(shutil.copytree(store, store.with_name("killed")))
+    harm(max(killed.glob("rocksdb/*.log")), "flip", 0.1)
+    with pytest.raises(DamagedStore), opened(killed):
+        pass
+    salvage(killed)
+    found = contents(killed)
+    assert found.items() <= (LATEST | written).items() and len(found) > len(LATEST) + 150
+
+
+def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
+    harm(next(store.glob("rocksdb/MANIFEST-*")), "delete")
+    harm(table(store, 1), "flip")
+    before = sorted(store.rglob("*"))
+    with pytest.raises(StorageError):
+        salvage(store)
+    assert sorted(store.rglob("*")) == before
+
+
+@pytest.mark.parametrize("moved", [False, True])
+def test_a_start_finishes_an_interrupted_swap(store: Path, monkeypatch: pytest.MonkeyPatch, moved: bool) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(salvage_module, "_swap", lambda store: None)
+        salvage(store)
+    if moved:
+        (store / "rocksdb").rename(store / "replaced")
+    assert contents(store) == LATEST
+
+
+@pytest.mark.parametrize("by", ["get", "scan"])
+def test_the_engine_notes_damage_that_a_read_meets(store: Path, by: str) -> None:
+    harm(table(store, 0), "flip")
+    with opened(store) as engine:
+        assert not engine.damage
+        with pytest.raises(DamagedBlock):
+            list(engine.scan(Space.DATA, b"", END) if by == "scan" else (engine.get(Space.DATA, key) for key in KEYS))
+        assert engine.damage
+
+
+def test_the_engine_notes_damage_that_a_merge_meets(store: Path) -> None:
+    harm(table(store, 0), "flip")
+    with opened(store) as engine:
+        with pytest.raises(StorageError):
+            engine.purge(Space.DATA)
+            engine.write([(Space.DATA, b"k", b"v")])
+        assert engine.damage
+
+
+def test_files_that_vanish_under_the_engine_are_found(store: Path) -> None:
+    database = store / "rocksdb"
+    with opened(store) as engine:
+        assert dict(engine.scan(Space.DATA, b"", END)) == LATEST
+        assert broken_files(database, engine.tables()) == []
+        deleted, cut = table(store, 0), table(store, 1)
+        content = deleted.read_bytes()
+        harm(deleted, "delete")
+        harm(cut, "cut")
+        harm(database / "CURRENT", "delete")
+        assert set(broken_files(database, engine.tables())) == {deleted.name, cut.name, "CURRENT"}
+        assert not put_back(cut)
+        if deleted_open_file(deleted) is not None:
+            assert put_back(deleted) and deleted.read_bytes() == content

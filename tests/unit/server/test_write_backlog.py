@@ -1,0 +1,41 @@
+"""A node refuses writes before RocksDB would block its event loop, and goes on serving reads."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.core.ports import Space
+from quorate.core.store import Failure, PutResult
+from quorate.server.runtime.write_backlog import FENCE_AT, SLOW_DOWN_AT, limit_writes
+from tests.regressions.damage import quick_folder
+from tests.unit.small_cluster import SmallCluster
+
+
+def test_the_backlog_reaches_the_fence_before_rocksdb_delays_writes() -> None:
+    for folder in quick_folder():
+        with closing(RocksDbEngine(folder, lambda callback: None)) as engine:
+            data = engine._families[Space.DATA]
+            data.set_options({"level0_file_num_compaction_trigger": "48"})  # Merges fall behind.
+            for _ in range(48):
+                if engine.write_backlog() < FENCE_AT:
+                    engine.write([(Space.DATA, b"k", b"v")])
+                    data.flush()
+            assert FENCE_AT <= engine.write_backlog() < 1
+            assert data.property_int_value("rocksdb.actual-delayed-write-rate") == 0
+
+
+def test_writes_are_refused_while_the_disk_is_behind() -> None:
+    cluster = SmallCluster()
+    node = cluster.nodes[1]
+    cluster.put(1, b"k", b"v")
+    limit_writes(node, SLOW_DOWN_AT)
+    refused = cluster.put(1, b"k", b"refused")
+    assert isinstance(refused, Failure) and refused.kind == "overloaded" and not node.fence.reason
+    limit_writes(node, FENCE_AT)
+    before = cluster.bodies(b"other")
+    assert isinstance(cluster.put(2, b"other", b"v"), PutResult)
+    assert before.count(None) - cluster.bodies(b"other").count(None) == 2, "the third replica has refused it"
+    assert cluster.values(1, b"k") == [b"v"]
+    limit_writes(node, 0.0)
+    assert isinstance(cluster.put(1, b"k", b"again"), PutResult) and not node.fence.reason
