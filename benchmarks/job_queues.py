@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from local_nodes import free_base_port, running, say
+from local_nodes import cpu_s, free_base_port, running, say
 from redis import Connection, Redis
 
 sys.path.append(str(Path(__file__).parents[1]))
@@ -69,21 +69,22 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
     return times_ms
 
 
-def jobs_per_s(program: str, ports: list[int], jobs: int) -> float:
-    """From the first job that is added until the last has run."""
+def run_jobs(program: str, ports: list[int], jobs: int, pids: list[int]) -> tuple[float, float]:
+    """Jobs a second, from the first that is added until the last has run, and the processor ms of `pids` for each."""
     command = [sys.executable, str(PROGRAMS / program)]
     with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
         queue.warm_up(len(set(ports)))
         time.sleep(2)  # With one port, the warm-up shows only one worker.
-        began_s = time.perf_counter()
+        began_s, used_s = time.perf_counter(), sum(map(cpu_s, pids))
         queue.add(jobs)
         queue.wait_for_jobs()
         rate = jobs / (time.perf_counter() - began_s)
+        job_ms = 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
         if queue.errors():
             raise SystemExit(queue.logs())
     with Redis("127.0.0.1", ports[0]) as client:
         client.flushdb()
-    return rate
+    return rate, job_ms
 
 
 def main() -> None:
@@ -100,16 +101,22 @@ def main() -> None:
         defaults = ["bucket", "set", "--defaults", "conflicts=none", "--node", nodes.address()]
         subprocess.run([sys.executable, "-m", "quorate.cli.main", *defaults], check=True, capture_output=True)
         quorate = [int(nodes.address(number).rpartition(":")[2]) for number in (1, 2, 3)]
+        pids = [nodes.pid(number) for number in (1, 2, 3)]
         servers = {"Quorate": quorate, "Redis": [redis_port] * 3}
         for name, ports in servers.items():
             cuts = statistics.quantiles(wake_times_ms(ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
         for title, program in QUEUES.items():
             rounds = [
-                [jobs_per_s(program, ports, options.jobs) for ports in servers.values()] for _ in range(options.rounds)
+                (
+                    *run_jobs(program, quorate, options.jobs, pids),
+                    run_jobs(program, servers["Redis"], options.jobs, [])[0],
+                )
+                for _ in range(options.rounds)
             ]
-            ours, theirs = map(statistics.median, zip(*rounds, strict=True))
+            ours, job_ms, theirs = map(statistics.median, zip(*rounds, strict=True))
             say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")
+            say(f"{title}: the nodes use {job_ms:.1f} ms of processor time for each job")
 
 
 if __name__ == "__main__":
