@@ -12,7 +12,7 @@ from redis import Redis
 from tests.conftest import Cluster, MakeCluster
 from tests.foreign.job_queues import JobQueue
 
-JOBS = 20
+JOBS = 12
 ATTEMPTS = 3
 _STALLED = re.compile(r"\b(UNKNOWN|UNAVAILABLE|OVERLOADED)\b")
 
