@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.buckets import BucketProperties, BucketTable
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
@@ -276,6 +277,20 @@ class FakeStore:
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: self.data.buckets.properties(name) for name in self.data.buckets.buckets}
+
+    def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
+        reply(SizesPage([], ""))
+
+    def bucket_generation(self, bucket: bytes) -> int:
+        return 0
+
+    def delete_buckets(
+        self, buckets: Sequence[bytes], reply: Callable[[Any], None], if_live: int | None = None
+    ) -> None:
+        reply(Failure("caller", "this needs feature level 2: run `quorate level raise`"))
+
+    def change_bucket_generation(self, bucket: bytes, step: str, staged: int, reply: Callable[[Any], None]) -> None:
+        self.delete_buckets([bucket], reply)
 
     serves = True
 

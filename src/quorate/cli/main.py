@@ -34,7 +34,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "get": ("data.values", "Print a value."),
         "delete": ("data.values", "Delete a key."),
         "keys": ("data.values", "List the keys of a bucket."),
-        "bucket": ("data.bucket", "Show and set the properties of buckets."),
+        "bucket": ("data.bucket", "List, configure, load and delete buckets."),
         "import": ("import_export.commands", "Load a JSON Lines or CSV file into a bucket."),
         "export": ("import_export.commands", "Write a bucket to a JSON Lines file."),
     },

@@ -64,6 +64,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """With several regions: a write is acknowledged when each of them has it (`w=each`)."""
     regions: str | UnsetType = UNSET
     """With several regions: the names of those that keep the bucket, separated by commas. Unset: all."""
+    read_only: bool | UnsetType = UNSET
+    """Clients cannot write. Only a load, a rollback or `restore --replace` changes the keys."""
 
     @property
     def region_names(self) -> list[str]:
@@ -136,6 +138,8 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     durability: Durability | None = None
     strict: bool | None = None
     regions: str | None = None
+    read_only: bool | None = None
+    """From feature level 2."""
 
     def changed(self, changes: Mapping[str, str]) -> BucketSettings:
         """These settings with `changes` (name → text, as a person typed them); raises `CallerError`."""
@@ -169,6 +173,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             strict if self.strict is None else self.strict,
             inherited if self.w is None else self.w == EACH or UNSET,
             below.regions if self.regions is None else self.regions,
+            self.read_only or UNSET,
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
@@ -212,6 +217,8 @@ class BucketTable(msgspec.Struct, frozen=True):
 
     def changed(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
         """The table after `changes` to a bucket, or to the `DEFAULTS`. Raises `CallerError`."""
+        if bucket == DEFAULTS and "read_only" in changes:
+            raise CallerError("read_only cannot be a default: set it for each bucket")
         if bucket == DEFAULTS:
             table = msgspec.structs.replace(self, defaults=self.defaults.changed(changes))
         else:
@@ -268,6 +275,12 @@ def needs_serialised(
     )
 
 
+def is_read_only(bucket: bytes) -> str:
+    """The error for a write to a read-only bucket, with the remedy."""
+    name = bucket.decode(errors="backslashreplace")
+    return f"bucket '{name}' is read-only. To change it: quorate bucket set {name} read_only=false"
+
+
 def majority(n: int) -> int:
     """The r and w of `n` replicas with which every read meets every write."""
     return n // 2 + 1
@@ -312,7 +325,7 @@ def _parsed(name: str, text: str) -> Any:
         if text not in allowed:
             raise CallerError(f"{name} must be {' or '.join(allowed)}; got '{text[:32]}'")
         return text
-    if name == "strict":
+    if name in ("strict", "read_only"):
         if text.lower() not in _YES_OR_NO:
             raise CallerError(f"{name} must be true or false; got '{text[:32]}'")
         return _YES_OR_NO[text.lower()]

@@ -19,6 +19,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.core.limits import (
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -35,6 +36,7 @@ from quorate.core.membership.ring_consensus import RingMessage, RingValue
 from quorate.core.ranges import (
     Body,
     Bound,
+    Bucket,
     BucketOrAll,
     Count,
     Hash,
@@ -593,6 +595,36 @@ class PagesReply(_Reply, frozen=True, tag=72):
     pages: Annotated[list[Body], Meta(max_length=PAGES_ASKED_MAX)]
 
 
+class DroppedAsk(_Message, frozen=True, tag=110):
+    """How far have you finished the transactions of dropped bucket generations? From feature level 2."""
+
+    id: Count
+
+
+class DroppedReply(_Message, frozen=True, tag=111):
+    id: Count
+    finished: Count
+    """Of all that were dropped up to this ring version."""
+
+
+class CensusAsk(_Message, frozen=True, tag=112):
+    """Estimate the sizes of buckets, where you are the first replica among `members`. From feature level 2."""
+
+    id: Count
+    members: Numbers
+    bucket: BucketOrAll
+    after: BucketOrAll
+    """The stored bucket after which to begin, in the order of storage keys; empty: from the first."""
+    limit: Annotated[int, Meta(ge=1, le=BUCKETS_PER_PAGE_MAX)]
+
+
+class CensusReply(_Reply, frozen=True, tag=113):
+    sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """(stored bucket, keys, bytes)"""
+    upto: BucketOrAll
+    """The last stored bucket that was looked at; empty: all were."""
+
+
 Message = (
     Write
     | PartialWrite
@@ -637,6 +669,10 @@ Message = (
     | RegisterAccept
     | RegisterReply
     | Renewal
+    | DroppedAsk
+    | DroppedReply
+    | CensusAsk
+    | CensusReply
     | WatchKey
     | KeyChanged
     | FarWrite

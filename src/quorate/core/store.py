@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.buckets import TTL_S_MAX, BucketProperties
 from quorate.core.causality.dotted_version_vectors import context_of, kind_of, live_siblings, own_expiry_ms
 from quorate.core.cells import (
@@ -332,6 +333,10 @@ RotationStep = Literal["status", "begin", "finish", "finish now"]
 """Of a change of the cluster's secret; see `node.ring.secret_rotation`."""
 
 
+BucketGenerationStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
+"""See `ClusterAdmin.change_bucket_generation`."""
+
+
 class Admin(msgspec.Struct, frozen=True):
     """The answer of a command for people and tools: a JSON-able document, of the types in `core.documents`."""
 
@@ -431,6 +436,33 @@ class ClusterAdmin(Protocol):
 
         Replies when the change is in force at all members in reach, or after a moment if data has to move first. The
         document: bucket, every property as it is now, and, if the change is still under way, becomes: {n, r, w}.
+        """
+        ...
+
+    def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
+        """A page of the buckets that hold keys, with estimates of their sizes."""
+        ...
+
+    def bucket_generation(self, bucket: bytes) -> int:
+        """The id of the bucket's live bucket generation. It changes when the bucket is deleted or replaced."""
+        ...
+
+    def delete_buckets(
+        self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], if_live: int | None = None
+    ) -> None:
+        """Delete all keys of these buckets with one decision of a majority; `ALL_BUCKETS` names all. Their properties
+        stay, and so do read-only buckets. Fails with `caller` if it names one of these, at feature level 1, or if
+        `bucket_generation` is not `if_live`."""
+        ...
+
+    def change_bucket_generation(
+        self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Take a step in replacing a bucket, or `ALL_BUCKETS`. The document has the ids `live`, `previous`, `staged`.
+
+        `stage` begins an empty bucket generation. `swap` makes it live and `cancel` drops it, if its id is `staged`.
+        `rollback` swaps the live and the previous one, and `prune` drops the previous one. A rollback takes `staged`
+        as a condition, unless it is 0: the ring version of the bucket's last change.
         """
         ...
 

@@ -16,7 +16,7 @@ from quorate import __version__
 from quorate.core import messages
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import CallerError, PeerError, StorageError
-from quorate.core.keyspace import check_bucket_name, check_key, storage_key
+from quorate.core.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Contested, PartialWrite
@@ -26,6 +26,7 @@ from quorate.core.ring.transition import StagedRing
 from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest
 from quorate.node.fence import Cause, Fence
 from quorate.node.healing.anti_entropy import AntiEntropy
+from quorate.node.healing.dropped_buckets import DroppedBuckets
 from quorate.node.healing.exchange_responder import ExchangeResponder
 from quorate.node.healing.filling import Filling
 from quorate.node.healing.handoff import Handoff
@@ -49,6 +50,7 @@ from quorate.node.ports import Ports
 from quorate.node.registers.acceptor import Acceptor
 from quorate.node.registers.settling import Settling
 from quorate.node.registers.votes import RegisterVotes
+from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.staleness import Staleness
@@ -56,7 +58,7 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.service import RingService
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.get_operation import GetReply
-from quorate.node.serving.listing import Listing
+from quorate.node.serving.live_listing import list_page
 from quorate.node.serving.put_operation import PutReply
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.storage import Storage
@@ -153,6 +155,7 @@ class Node:
         self.health.start()
         Settling(self.ports, self.coordinator, self.storage.registers.promises).look()
         self.recovery.start()
+        self.dropped_buckets.on_ring()
         self._check_disk()
         self.storage.epochs.start(ready)
 
@@ -164,6 +167,7 @@ class Node:
         self.page_collector.stop()
         self.ring_service.conversion.stop()
         self.missed.stop()
+        self.dropped_buckets.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
         self.storage.trees.save()
@@ -243,7 +247,7 @@ class Node:
         self.page_transfer.read(missing, reply)
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
-        Listing(self.coordinator, self.replica, request, reply).start()
+        list_page(self.coordinator, self.replica, request, reply)
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         try:
@@ -268,6 +272,9 @@ class Node:
         if after and view.ring.transition is not None:
             return view.metadata.buckets.properties(bucket)
         return view.bucket(bucket).properties
+
+    def bucket_generation(self, bucket: bytes) -> int:
+        return self.view.bucket_generations.entry(bucket).live
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         if self.fence.reason:
@@ -427,6 +434,14 @@ class Node:
         self._committer = Committer(self.coordinator, self.backup_pause)
         self.recovery = Recovery(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
+        self._make_bucket_generations()
+
+    def _make_bucket_generations(self) -> None:
+        changes = self.ring_service.bucket_generations
+        self.delete_buckets, self.change_bucket_generation = changes.delete, changes.take
+        self.bucket_sizes = BucketCensus(self.coordinator).page
+        self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery)
+        self.ring_service.on_ring.append(self.dropped_buckets.on_ring)
 
     def _register_handlers(self) -> None:
         self._forwards_seen: dict[tuple[int, int], bool] = {}
@@ -492,7 +507,7 @@ class Node:
             self.ports.count("forwards_repeated")
             return
         try:
-            check_bucket_name(request.bucket)
+            check_bucket_name(bucket_name(request.bucket))
             check_key(request.key)
         except CallerError as error:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error

@@ -114,6 +114,7 @@ class BucketView:
         "placements",
         "properties",
         "r",
+        "read_only",
         "scheme",
         "serialised",
         "shows_one",
@@ -135,6 +136,7 @@ class BucketView:
         self.converting = False
         """True while a plan prepares another `conflicts` (`core.conversion`)."""
         self.strict = properties.strict
+        self.read_only = properties.read_only is True
         self.r = read.r if read.regions & TOGETHER else properties.r
         self.w_of_sides = (quorum.before.w, quorum.w)
         """Two that differ only while a plan changes it."""

@@ -21,6 +21,7 @@ from quorate.core.ring.regions import regions_of
 from quorate.core.store import Admin, Failure, GetRequest, GetResult
 from quorate.node.serving.far_copies import FAR_TIMEOUT_MS
 from quorate_testing.sim.availability import Availability
+from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.changes import Changes
 from quorate_testing.sim.cluster import Cluster, Machine, add_counts, counters_of
 from quorate_testing.sim.days import AROUND_MS
@@ -87,7 +88,9 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
 
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> Simulation | MixedSimulation | TransactionSimulation:
+) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation:
+    if options.workload == "buckets":
+        return BucketSimulation(seed, options, transcript)
     if options.workload == "transactions":
         return TransactionSimulation(seed, options, transcript)
     return (MixedSimulation if options.workload == "mixed" else Simulation)(seed, options, transcript)

@@ -20,6 +20,7 @@ from quorate.core.messages import Message
 from quorate.core.ports import Space
 from quorate.core.store import GetRequest, PutRequest
 from quorate.core.wire.codec import decode_messages
+from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.options import Outcome, SimOptions
@@ -61,7 +62,7 @@ class Transcript:
 
     def __init__(
         self,
-        simulation: Simulation | MixedSimulation | TransactionSimulation,
+        simulation: Simulation | MixedSimulation | TransactionSimulation | BucketSimulation,
         write: Callable[[str], None],
         about: str = "",
         only: Collection[str] = (),
@@ -165,7 +166,7 @@ class Transcript:
 
 
 def keys_about(
-    simulation: Simulation | MixedSimulation | TransactionSimulation, about: str
+    simulation: Simulation | MixedSimulation | TransactionSimulation | BucketSimulation, about: str
 ) -> list[tuple[bytes, bytes]]:
     """The (bucket, key) pairs that a person means by `bucket:key` or `key`; none for "".
 

@@ -7,34 +7,55 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
+from quorate.api.bucket_sizes import readable_sizes
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, ask, json_answer, json_headers
+from quorate.api.http.call import Call, answer_of, ask, json_answer, json_headers
 from quorate.api.http.documents import (
     BucketChanges,
     BucketDocument,
     BucketsDocument,
     DefaultsDocument,
     KeysDocument,
+    ListedBucket,
     QuorumDocument,
     RangeDocument,
     RangeEntry,
     name_of,
 )
-from quorate.api.http.problems import Problem
+from quorate.api.http.problems import Problem, of_failure
 from quorate.api.http.siblings import documents_of, send
+from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.core.causality.context import encode_context
 from quorate.core.keyspace import check_tag
-from quorate.core.store import KeysRequest
+from quorate.core.store import Failure, KeysRequest
 from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
-    store, may_read = call.store, call.account.reads
-    buckets = sorted((name, properties) for name, properties in store.buckets().items() if may_read(name))
-    found = [BucketDocument(name_of(name), properties) for name, properties in buckets]
-    return json_answer(BucketsDocument(found, store.bucket_properties(DEFAULTS)))
+    store, cursor = call.store, call.options.get("cursor", "")
+    page: SizesPage | Failure = SizesPage([], "")
+    if not call.options.get("configured"):
+        page = await answer_of(readable_sizes, store, call.account, SizesRequest(cursor=cursor))
+    if isinstance(page, Failure):
+        if cursor:
+            raise of_failure(page, "bad-request")
+        page = SizesPage([], "", complete=False)  # The properties are known without the other members.
+    sizes: dict[bytes, dict[str, int]] = {
+        name: {} for name in store.buckets() if call.account.reads(name) and not cursor
+    } | {one.name: {"keys": one.keys, "size_bytes": one.size_bytes} for one in page.buckets}
+    found = [
+        ListedBucket(name_of(name), store.bucket_properties(name), msgspec.UNSET, **sizes[name])
+        for name in sorted(sizes)
+    ]
+    more, incomplete = page.cursor or msgspec.UNSET, not page.complete or msgspec.UNSET
+    return json_answer(BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete))
+
+
+async def delete_bucket(call: Call) -> web.StreamResponse:
+    await ask(call.store.delete_buckets, [call.path["bucket"]], refused="refused")
+    return _bucket_answer(call)
 
 
 async def get_bucket(call: Call) -> web.StreamResponse:

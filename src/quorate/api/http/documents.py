@@ -121,11 +121,22 @@ class DefaultsDocument(msgspec.Struct, frozen=True):
     becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
 
 
-class BucketsDocument(msgspec.Struct, frozen=True):
-    """The buckets whose properties were set; all others have the defaults."""
+class ListedBucket(BucketDocument, frozen=True):
+    """A bucket, with estimates of its size if this page has counted any of its keys."""
 
-    buckets: list[BucketDocument]
+    keys: int | msgspec.UnsetType = msgspec.UNSET
+    size_bytes: int | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="bytes")
+
+
+class BucketsDocument(msgspec.Struct, frozen=True):
+    """A page of the buckets that hold keys. The first page also has all buckets whose properties were set."""
+
+    buckets: list[ListedBucket]
     defaults: BucketProperties
+    cursor: str | msgspec.UnsetType = msgspec.UNSET
+    """Where the next page begins; absent on the last."""
+    incomplete: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if some partitions could not be counted."""
 
 
 class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -141,6 +152,7 @@ class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     strict: bool | msgspec.UnsetType | None = msgspec.UNSET
     regions: RegionList | msgspec.UnsetType | None = msgspec.UNSET
     """With several regions: the names of those that store the bucket, separated by commas."""
+    read_only: bool | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class IntentDocument(msgspec.Struct, frozen=True):

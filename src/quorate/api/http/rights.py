@@ -22,7 +22,7 @@ NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),  # What it shows are calls again.
     **dict.fromkeys(("getCluster", "getStaleness", "getMembers", "getTransfers", "getHints"), Need.ADMIN),
     **dict.fromkeys(("getRepair", "getLocal"), Need.ADMIN),
-    **dict.fromkeys(("putBucket", "putDefaults", "actLocally"), Need.ACTION),
+    **dict.fromkeys(("putBucket", "deleteBucket", "putDefaults", "actLocally"), Need.ACTION),
     **dict.fromkeys(("join", "leave", "replace", "weight", "relocate", "repair", "abort", "force"), Need.ACTION),
 }
 """By the route's name. `READ` and `WRITE` are of the bucket in its path."""

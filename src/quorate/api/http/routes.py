@@ -165,12 +165,18 @@ def _look(path: str, name: str, summary: str, handler: Handler, document: object
 
 
 BUCKETS = (
-    _look("/v1/buckets", "listBuckets", "Buckets whose properties were set.", buckets.list_buckets, BucketsDocument),
+    _look("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
+          BucketsDocument, p.CURSOR, p.CONFIGURED),
     _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, BucketDocument, p.BUCKET),
     Route(
         "PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
         (Answer(200, "The new state.", BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
         Body("The properties that change.", BucketChanges), "buckets",
+    ),
+    Route(
+        "DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
+        (Answer(200, "The bucket is empty.", BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
+        group="buckets",
     ),
     _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
           DefaultsDocument),

@@ -88,6 +88,8 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.buckets": Need.NOTHING,  # It lists those that the user may read.
     "kv.bucket": lambda arguments: arguments[1] if len(arguments) == 2 else Need.ACTION,
     "kv.defaults": lambda arguments: Need.NOTHING if len(arguments) == 1 else Need.ACTION,
+    "kv.sizes": Need.NOTHING,  # It lists those that the user may read.
+    **dict.fromkeys(("kv.drop", "kv.swap"), Need.ACTION),
     "kv.transact": _transacting,
     "kv.keys": lambda arguments: arguments[1],
     # Of all buckets, they go by the rights of the user themselves.
@@ -104,7 +106,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.compact": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
-    "kv.restore": _second({b"RECORDS": Need.ADMIN}, Need.ACTION),
+    "kv.restore": _second({b"STAGED": Need.ADMIN, b"RECORDS": Need.ADMIN}, Need.ACTION),
 }
 """By the command's name."""
 SOURCES: Final[dict[str, slice]] = {

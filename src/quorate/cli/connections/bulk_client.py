@@ -10,6 +10,7 @@ from quorate.cli.import_export.export_format import Value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
+from quorate.client.wire.protocol import Command, option
 from quorate.core.buckets import TTL_S_MAX
 
 
@@ -36,9 +37,10 @@ class ClusterAccess:
 
 
 class BucketSink:
-    """Puts values into a bucket, with operation ids from outside (see `importer`)."""
+    """Puts values into a bucket, or its `staged` bucket generation, with operation ids from outside (`importer`)."""
 
-    def __init__(self, access: ClusterAccess, bucket: bytes) -> None:
+    def __init__(self, access: ClusterAccess, bucket: bytes, staged: int = 0) -> None:
+        self._staged = staged
         self._calls = access.calls
         self._bucket = bucket
 
@@ -53,5 +55,17 @@ class BucketSink:
         # A resumed import may send it again. Only writes that are marked from the first attempt on are still recognised
         # after a client has replaced them (`Sibling.ended`).
         command.repeated, command.age_ms = True, age_ms
-        reply: bytes = await self._calls.execute(command, self._bucket, None)
+        reply: bytes = await self._calls.execute(self._directed(command), self._bucket, None)
         return reply.decode("ascii")
+
+    async def values(self, key: bytes) -> list[bytes]:
+        """The values that `key` holds. Raises `QuorateError`."""
+        command = self._directed(commands.get_command(self._bucket, key, None))
+        _, siblings = await self._calls.execute(command, self._bucket, None)
+        return [sibling[0] for sibling in siblings]
+
+    def _directed(self, command: Command) -> Command:
+        if self._staged:
+            count, rest = command.head[1:].split(b"\r\n", 1)
+            command.head = b"*%d\r\n%b%b" % (int(count) + 2, rest, option(b"STAGED", b"%d" % self._staged))
+        return command

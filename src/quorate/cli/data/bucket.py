@@ -17,10 +17,12 @@ from quorate.cli.common.confirmation import yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
+from quorate.cli.data.bucket_generations import delete_command, prune_command, rollback_command
+from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.descriptions import plan_text, quorum_text
 from quorate.cli.membership.transfers import watch_plan
-from quorate.cli.output.tables import show_document
+from quorate.cli.output.tables import show_document, size_text
 from quorate.core.buckets import ALL_REGIONS, EACH, FOLLOW
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.core.ring.succession import UNDER_WAY
@@ -41,20 +43,50 @@ defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster
 
 @click.group("bucket", epilog="\b\nExample:\n  quorate bucket set carts n=3 r=2 w=2 conflicts=siblings")
 def bucket_command() -> None:
-    """Show and set the properties of buckets.
+    """List, configure, load and delete buckets.
 
     You do not have to create a bucket. Properties that you have not set follow the cluster's defaults: n=1 r=1 w=1 on
     one host, n=2 r=2 w=2 on two, and n=3 r=2 w=2 on three or more.
     """
 
 
+for _command in (delete_command, load_command, rollback_command, prune_command):
+    bucket_command.add_command(_command)
+
+
 @bucket_command.command("list", epilog="\b\nExample:\n  quorate bucket list --json")
 @node_options
 def list_command(node: str, password: str | None, as_json: bool) -> None:
-    """List the buckets whose properties were set."""
+    """List the buckets that hold keys or have properties.
+
+    The numbers of keys and bytes are estimates for one copy, before compression.
+    """
     with Link(node, password) as link:
-        document = link.document("KV.BUCKETS")
-    show_document(document, as_json, _print_all)
+        configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
+        sizes = _sizes(link)
+    defaults.pop("becomes", None)
+    document = {
+        name: {**configured.get(name, defaults), **sizes.get(name, {"keys": 0, "bytes": 0})}
+        for name in sorted({*configured, *sizes})
+    }
+    show_document(document, as_json, lambda _: _print_all(document, configured))
+
+
+def _sizes(link: Link) -> dict[str, dict[str, int]]:
+    sizes: dict[str, dict[str, int]] = {}
+    more: list[str] = []
+    while True:
+        try:
+            page = link.document("KV.SIZES", *more)
+        except (CallerError, Unavailable) as error:  # Also from a node of an older release.
+            click.echo(f"buckets and sizes may be missing: {error}", err=True)
+            return sizes
+        sizes.update({one.pop("bucket"): one for one in page["buckets"]})
+        if page["cursor"] is None:
+            if not page["complete"]:
+                click.echo("some partitions were not counted, so buckets and keys may be missing", err=True)
+            return sizes
+        more = ["CURSOR", page["cursor"]]
 
 
 @bucket_command.command("show", epilog="\b\nExamples:\n  quorate bucket show carts\n  quorate bucket show --defaults")
@@ -95,6 +127,7 @@ def set_command(
     durability=os       a write survives a killed process; fsync: a power cut too
     strict=false        a fallback replaces an unreachable replica; true: no fallbacks
     regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
+    read_only=true      refuse writes; `bucket load` still replaces the keys
     NAME=default        follow the defaults again; with --defaults: the number of hosts
 
     A new n, r, w or conflicts takes effect once the replicas have the data, so no read misses an acknowledged write.
@@ -194,11 +227,12 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
     raise CallerError(f"{PLANS_MAX} other changes came first; try again")
 
 
-def _print_all(document: dict[str, Any]) -> None:
-    if not document:
-        click.echo("no bucket's properties were set; all have the cluster's defaults")
-    for name in sorted(document):
-        click.echo(f"{name}  {' '.join(property_texts(document[name]))}")
+def _print_all(document: dict[str, Any], configured: Mapping[str, Any]) -> None:
+    lines = []
+    for name, found in document.items():
+        properties = " ".join(property_texts(configured[name])) if name in configured else "defaults"
+        lines.append(f"{name}  {properties}  keys: {found['keys']}  size: {size_text(found['bytes'])}")
+    click.echo("\n".join(lines) or "no bucket holds keys or has properties; all have the cluster's defaults")
 
 
 def _print(document: dict[str, Any]) -> None:

@@ -25,10 +25,11 @@ from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
+from quorate.cli.connections.staging import replacing
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
-from quorate.cli.recovery.restored_properties import restore_properties
+from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -61,6 +62,7 @@ RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
 @click.option("--bucket", metavar="BUCKET", help="Load only this bucket.")
 @click.option("--as", "new_name", metavar="NAME", help="Load it as bucket NAME.")
 @click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
+@click.option("--replace", is_flag=True, help="Replace the keys of the cluster, or of the bucket, in one step.")
 @click.option("--incomplete", is_flag=True, help="Load what is there, even if acknowledged writes may be missing.")
 @click.option("--hold-writes", is_flag=True, help="Refuse clients' writes until the end, even with --merge.")
 @click.option(
@@ -73,6 +75,7 @@ def restore_command(
     bucket: str | None,
     new_name: str | None,
     merge: bool,
+    replace: bool,
     incomplete: bool,
     hold_writes: bool,
     users: bool | None,
@@ -87,12 +90,10 @@ def restore_command(
 
     With --merge, clients can write, and later writes and deletes win: deleted keys stay deleted, unless that was longer
     ago than `grace`. To see old values, load them under another name with --as. The cluster keeps its defaults, and
-    the bucket properties that you have set.
+    the bucket properties that you have set. With --replace, clients use the present keys until the backup is loaded,
+    and then see only the backup's. `quorate bucket rollback` undoes that.
     """
-    if new_name is not None and bucket is None:
-        raise click.UsageError("--as renames one bucket: name it with --bucket")
-    source = bucket_bytes(bucket) if bucket is not None else b""
-    target = bucket_bytes(new_name) if new_name is not None else source
+    source, target = _buckets(bucket, new_name, merge and replace)
     backup = chosen_backup(folder, backup_id)
     _check(backup, incomplete)
     began = time.monotonic()
@@ -100,19 +101,29 @@ def restore_command(
     begin = partial(_begin, backup, members, password)
     with ExitStack() as stack:
         empty = begin(target)
-        if hold_writes or (empty and not merge):
+        if hold_writes or (empty and not (merge or replace)):
             stack.enter_context(writes_held(members, password, target))
             empty = begin(target)  # A client may have written before the hold.
-        _check_empty(empty or merge, target)
+        _check_empty(empty or merge or replace, target)
         with ClusterLink(node, password) as link:
             new = filter(begin, sorted(backup.buckets))
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
-        loader = _load(backup, source, target, node, password)
-    if source and not loader.count:
-        raise NotFound(f"backup {backup.id} has no keys in bucket {bucket}")
+        loader = (_replace if replace else _load)(backup, source, target, node, password)
+    if empty or replace:
+        restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
     document = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
     show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, _print)
+
+
+def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tuple[bytes, bytes]:
+    """(source, target); empty for the whole cluster."""
+    if both_modes:
+        raise click.UsageError("give --merge or --replace, not both")
+    if new_name is not None and bucket is None:
+        raise click.UsageError("--as renames one bucket: name it with --bucket")
+    source = bucket_bytes(bucket) if bucket is not None else b""
+    return source, bucket_bytes(new_name) if new_name is not None else source
 
 
 def _check_empty(empty: bool, target: bytes) -> None:
@@ -120,7 +131,8 @@ def _check_empty(empty: bool, target: bytes) -> None:
         what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
         raise CallerError(
             f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue a "
-            "restore that was interrupted, or to fill in only what is missing, add --merge"
+            "restore that was interrupted, or to fill in only what is missing, add --merge. To return to the "
+            "backup, add --replace"
         )
 
 
@@ -131,16 +143,28 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
         return added, bool(link.document("KV.USERS"))
 
 
-def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str | None) -> _Loader:
+def _replace(backup: Backup, source: bytes, target: bytes, node: str, password: str | None) -> _Loader:
+    """Load a staged bucket generation, and swap it in if it is whole."""
+    with replacing(target, node, password) as staged:
+        loader = _load(backup, source, target, node, password, staged)
+        if loader.too_large:
+            raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
+    return loader
+
+
+def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str | None, staged: int = 0) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
     with closing(BackupReader(backup, source)) as reader:
-        loader = _Loader(reader, target, Patience())
+        loader = _Loader(reader, target, Patience(), staged)
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
             advice = "To continue, run the same command with --merge --hold-writes"
-            click.echo(f"{loader.outcomes['restored']} keys were restored. {advice}", err=True)
+            progress = f"{loader.outcomes['restored']} keys were restored. {advice}"
+            click.echo("nothing was replaced" if staged else progress, err=True)
             raise
+    if source and not loader.count:
+        raise NotFound(f"backup {backup.id} has no keys in bucket {source.decode(errors='replace')}")
     return loader
 
 
@@ -194,7 +218,8 @@ def _check_level(backup: Backup, level: int) -> None:
 class _Loader:
     """Sends the records of `reader`, in batches, as those of bucket `target` (empty: of their own)."""
 
-    def __init__(self, reader: BackupReader, target: bytes, patience: Patience) -> None:
+    def __init__(self, reader: BackupReader, target: bytes, patience: Patience, staged: int = 0) -> None:
+        self._action = [b"STAGED", b"%d" % staged] if staged else [b"RECORDS"]
         self.reader = reader
         self.count = 0
         """Records that the cluster has stored."""
@@ -233,18 +258,18 @@ class _Loader:
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int]]:
         """Commands to send one after the other, each with a bucket in it, and the number of their records."""
-        batch = _Batch()
+        batch = _Batch(self._action)
         for stored_key, body in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
             name = canonical_name(self._target or bucket, key)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
             elif roots_in(body):
-                yield _with_pages(name, self.reader.pages(body), body), 1
+                yield _with_pages(self._action, name, self.reader.pages(body), body), 1
             else:
                 if not batch.has_room(body):
                     yield [batch.command()], batch.count
-                    batch = _Batch()
+                    batch = _Batch(self._action)
                 batch.add(name, body)
         if batch.count:
             yield [batch.command()], batch.count
@@ -253,7 +278,8 @@ class _Loader:
 class _Batch:
     """The records or pages of one command."""
 
-    def __init__(self) -> None:
+    def __init__(self, action: list[bytes]) -> None:
+        self._action = action
         self.count = 0
         self._arguments: list[bytes] = []
         self._size = 0
@@ -269,17 +295,19 @@ class _Batch:
 
     def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
         """It goes to a replica of the first key, which most others of the batch have in common."""
-        first, payload = self._arguments[0], encode(b"KV.RESTORE", b"RECORDS", *self._arguments)
+        first, payload = self._arguments[0], encode(b"KV.RESTORE", *self._action, *self._arguments)
         return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
 
 
-def _with_pages(name: bytes, pages: Iterator[bytes], body: bytes) -> Iterator[tuple[Command, bytes]]:
+def _with_pages(
+    action: list[bytes], name: bytes, pages: Iterator[bytes], body: bytes
+) -> Iterator[tuple[Command, bytes]]:
     """One node must get all of them. `Safety.ONCE` chooses the first replica."""
-    batch = _Batch()
+    batch = _Batch(action)
     for encoded in chain(pages, [body]):
         if not batch.has_room(encoded):
             yield batch.command(Safety.ONCE)
-            batch = _Batch()
+            batch = _Batch(action)
         batch.add(name, encoded)
     yield batch.command(Safety.ONCE)
 

@@ -54,6 +54,14 @@ def restore_properties(
             _set(bucket, settings, not empty, link)
 
 
+def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
+    """Make the buckets read-only that were. This comes last, because it refuses the restore's own writes."""
+    for bucket, settings in table.buckets.items():
+        if settings.read_only and source in (b"", bucket):
+            with ClusterLink(node, password) as link:
+                changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
+
+
 def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
     """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)

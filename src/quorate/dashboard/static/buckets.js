@@ -24,7 +24,7 @@ export function setUpBuckets() {
 }
 
 export async function drawBuckets() {
-  const { buckets, defaults } = await get("/v1/buckets");
+  const { buckets, defaults } = await get("/v1/buckets?configured=true");
   table(byId("bucket-list"), ["bucket", ...Object.keys(FIELDS), ""], buckets.map(({ bucket, properties }) => h(
     "tr", {}, h("th", { scope: "row" }, typeof bucket === "string" ? bucket : `base64 ${bucket.base64}`),
     Object.keys(FIELDS).map((name) => h("td", {}, String(settings(properties)[name]))),

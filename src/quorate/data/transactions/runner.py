@@ -17,7 +17,7 @@ from quorate.core.record import Context
 from quorate.core.store import Failure, GetResult, PutResult
 from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_lasting_kind, require_no_conflicts
+from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
@@ -158,7 +158,7 @@ class _Batch:
         while True:
             attempts.begin()
             reads = reads or await self._read()
-            if any(reads[key].context.clock != seen.clock for key, seen in self._watched.items()):
+            if not all(is_same_version(reads[key].context, seen) for key, seen in self._watched.items()):
                 return [WatchedKeyChanged()]
             workspace, outcomes = await self._run_with_pages(reads)
             reads = None

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core.bucket_generations import NOT_STAGED
+from quorate.core.buckets import is_read_only
 from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.conversion import settled
@@ -146,6 +147,8 @@ class Restoring:
         records = [(table.live(one) if one == bucket_name(one) else one, key, body) for one, key, body in records]
         if any(table.is_retired(bucket) for bucket, _, _ in records):
             return Failure("caller", NOT_STAGED)
+        if read_only := [one for one, _, _ in records if self._view.bucket(one).read_only and table.is_live(one)]:
+            return Failure("caller", is_read_only(bucket_name(read_only[0])))
         try:
             now_ms = self._ports.clock.wall_ms()
             writes = [_Restored(self._view, record, now_ms) for record in records if not is_page(record[2])]

@@ -6,10 +6,14 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from quorate.core.messages import (
+    CensusAsk,
+    CensusReply,
     Collect,
     CollectAsk,
     CollectReply,
     Contested,
+    DroppedAsk,
+    DroppedReply,
     FarWrite,
     ForwardGet,
     ForwardPut,
@@ -64,6 +68,8 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     Collect: (CollectReply,),
     HoldsAsk: (HoldsReply,),
     Introduction: (IntroductionReply,),
+    DroppedAsk: (DroppedReply,),
+    CensusAsk: (CensusReply,),
     StandingAsk: (StandingReply,),
     ReachableAsk: (ReachableReply,),
     ForwardGet: (ForwardReply,),

@@ -48,6 +48,7 @@ from quorate.core.store import Failure, FailureKind, PutRequest
 from quorate.core.transactions import is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
+from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.request_outcomes import RequestOutcomes
 
 if TYPE_CHECKING:
@@ -168,6 +169,9 @@ class RegisterOperation:
         placement = bucket.placement_of(key)
         if not (bucket.serialised and placement.coordinates):
             self._fail("unavailable", "the key has moved to other nodes")
+            return
+        if view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
+            self._fail("unavailable", RETIRED)
             return
         self._sides = placement.sides or (placement.homes,)
         others = placement.other_homes

@@ -258,7 +258,7 @@ class Inspection:
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
         """Slot, partition, preference list, and every replica's record."""
         partition, placement = self._coordinator.place(self._view.bucket(bucket), bucket, key)
-        stored_key = storage_key(partition, bucket, key)
+        stored_key = storage_key(partition, self._view.bucket_generations.live(bucket), key)
         homes, region_of = tuple(dict.fromkeys((*placement.homes, *placement.keepers))), self._view.region_of
 
         def done(answers: Answers) -> None:

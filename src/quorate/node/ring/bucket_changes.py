@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL
 from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
@@ -281,6 +282,8 @@ def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bo
 
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """What buckets declare after `changes`. Raises `CallerError`."""
+    if "read_only" in changes and present.level < BUCKET_GENERATIONS_LEVEL:
+        raise CallerError(f"read_only needs feature level {BUCKET_GENERATIONS_LEVEL}: run `quorate level raise`")
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = nodes_of_largest(present.ring.members)

@@ -20,6 +20,7 @@ from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
 from quorate.node.ring.bucket_changes import BucketChanges
+from quorate.node.ring.bucket_generation_changes import BucketGenerationChanges
 from quorate.node.ring.candidates import Candidates
 from quorate.node.ring.conversion import Conversion
 from quorate.node.ring.decisions import RingDecisions
@@ -71,8 +72,7 @@ class RingService:
         self._peers = peers
         self._rings = rings
         self._storage = storage
-        self._own = own
-        self._on_member_connected = on_member_connected
+        self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called, in this order, when the node goes by a newer ring, after all that is here."""
         self._lingering: dict[int, float] = {}
@@ -96,6 +96,7 @@ class RingService:
         self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
+        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions)
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)

@@ -33,6 +33,7 @@ from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, counter_context
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
+from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.storage.records import Previous
@@ -104,6 +105,9 @@ class CellOperation:
         bucket = coordinator.view.bucket(name)
         if bucket.serialised:  # Since a moment ago.
             self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
+            return
+        if coordinator.view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
+            self._fail(Failure("unavailable", RETIRED))
             return
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)

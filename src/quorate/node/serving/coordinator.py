@@ -11,12 +11,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
-from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.core.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS, SLOTS
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
 from quorate.core.record import Context, Record, decode_record, encode_record
@@ -41,6 +43,7 @@ from quorate.node.serving.forward import ForwardOperation
 from quorate.node.serving.get_operation import GetOperation, GetReply
 from quorate.node.serving.key_queues import KeyQueues, WaitingRequest
 from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeReply
+from quorate.node.serving.live_buckets import RETIRED, LiveBuckets
 from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
@@ -154,11 +157,14 @@ class Coordinator:
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
         self.claims = Claims(self)
+        self.live_buckets = LiveBuckets(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """For checks: called with the arguments of `begin_second_round`."""
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
         """Coordinate or forward a get. `remaining_ms` is set (above 0) if another node forwarded it."""
+        if self.view.has_bucket_generations:
+            request = self.live_buckets.of_get(request)
         bucket = self.view.bucket(request.bucket)
         r = request.r or bucket.r
         refusal = self._refusal("r", r, bucket.n)
@@ -244,11 +250,19 @@ class Coordinator:
 
         `caught_up`: it is a repeat, and this node has read the other replicas for it (`repeats`).
         """
+        if not self.view.has_bucket_generations:
+            self._put(request, reply, remaining_ms, caught_up)
+        elif (live := self.live_buckets.of_put(request, reply, remaining_ms)) is not None:
+            self._put(live[0], live[1], remaining_ms, caught_up)
+
+    def _put(self, request: PutRequest, reply: PutReply, remaining_ms: int, caught_up: bool) -> None:
         bucket = self.view.bucket(request.bucket)
         w = request.w or bucket.w
         refusal = self._refusal("w", w, bucket.n_max)
         if self.write_holds.until_ms:
             refusal = refusal or self.write_holds.refusal(request.bucket)
+        if bucket.read_only:
+            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request.step)
         if bucket.converting:
             w = max(w, bucket.w)
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
@@ -289,8 +303,12 @@ class Coordinator:
 
     def change_lifetime(self, request: LifetimeRequest, reply: LifetimeReply) -> None:
         """Change when the values of a key expire."""
+        if self.view.has_bucket_generations:
+            request = replace(request, bucket=self.view.bucket_generations.live(bucket_name(request.bucket)))
         bucket = self.view.bucket(request.bucket)
         refusal = self._refusal("w", bucket.w, bucket.n_max) or self.write_holds.refusal(request.bucket)
+        if bucket.read_only:
+            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, None)
         if refusal is not None:
             reply(self.load.put_failed(refusal))
             return
@@ -502,6 +520,9 @@ class Coordinator:
             return
         if bucket.serialised:
             or_unknown(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
+            return
+        if self.view.is_retired(key):
+            or_unknown(self.load.put_failed(Failure("unavailable", RETIRED)))
             return
         self.ports.count("puts_in_two_rounds")
         if self.on_second_round is not None:

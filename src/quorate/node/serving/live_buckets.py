@@ -6,7 +6,7 @@ stored ends as unknown: repeating it could bring back a value that was deleted w
 
 The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
 
-The coordinator calls this only in a cluster that has deleted or replaced a bucket.
+The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from quorate.core.buckets import is_read_only
 from quorate.core.changes import IF_UNCHANGED
 from quorate.core.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
 from quorate.core.record import Context
+from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetRequest, PutRequest
 from quorate.core.transactions import COMMIT, GUARD, PREPARE, RESERVE, is_ordinary
 
@@ -73,6 +75,13 @@ class LiveBuckets:
             return None
         live = replace(request, bucket=table.live(request.bucket))
         return self._with_own_context(live), partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+
+    def read_only_refusal(self, stored: bytes, step: Step | None) -> Failure | None:
+        """A load may write to a read-only bucket, and a transaction may read it or finish in it."""
+        writes = step is None or is_ordinary(step) or step.action in (PREPARE, COMMIT)
+        if writes and self._view.bucket_generations.is_live(stored):
+            return Failure("caller", is_read_only(bucket_name(stored)))
+        return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the caller must fail these requests with `RETIRED`. Those that did nothing then start again."""

@@ -138,6 +138,9 @@ class Replica:
             return
         if not is_storage_key(key, self._partitions):
             raise PeerError(f"a peer sent a record under {key!r}, which is no key")
+        if self._view.has_bucket_generations and self._view.discards(key):
+            self._committed((member, number), True)
+            return
         committed: CommitCallback = self._committed
         contested: CommitCallback | None = None
         if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):

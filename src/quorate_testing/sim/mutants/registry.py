@@ -36,6 +36,7 @@ SUBJECTS: Final = (
     "regions",
     "data_model",
     "transactions",
+    "bucket_generations",
 )
 PLAIN: Final = SimOptions()
 """The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""

@@ -34,6 +34,8 @@ OPERATORS = {
     ("KV.REPAIR", "STATUS"),
     ("KV.RESTORE", "BEGIN", "1"),
     ("KV.RESTORE", "RECORDS", "carts:a", "x"),
+    ("KV.DROP", "carts"),
+    ("KV.SWAP", "ROLLBACK", "carts"),
     ("KV.LEVEL", "RAISE"),
     ("KV.LEVEL", "SHOW"),
     ("KV.SECRET", "BEGIN"),
@@ -49,6 +51,7 @@ ROUTING = {
     ("KV.RING",),
     ("KV.CLUSTER",),
     ("KV.BUCKETS",),
+    ("KV.SIZES",),
     ("KV.DEFAULTS",),
     ("COMMAND",),
     ("CLUSTER", "SLOTS"),
@@ -329,3 +332,9 @@ def test_a_name_without_a_valid_bucket_needs_rights_to_the_default_one(name: byt
         assert "may not read bucket 'default'" in session.error("GET", name)
         assert "may not read bucket 'default'" in session.error("MGET", "carts:a", name)
     assert [request for request in session.store.requests if isinstance(request, PutRequest | GetRequest)] == []
+
+
+def test_only_an_admin_reaches_a_staged_bucket_generation() -> None:
+    session = session_of()
+    assert session.error("KV.PUT", "carts:a", "v", "STAGED", 7).startswith("NOPERM")
+    assert session.error("KV.GET", "carts:a", "STAGED", 7).startswith("NOPERM")

@@ -13,8 +13,9 @@ from quorate.api.resp.command import ADMIN, Command
 from quorate.core.backups import KEEP_MAX, PAUSE_STAGES, Backups
 from quorate.core.causality.actor import EPOCH_MASK
 from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, split_name
+from quorate.core.keyspace import check_bucket_name, split_name, stored_bucket
 from quorate.core.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.core.ranges import COUNT_MAX
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -46,9 +47,12 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
 
-    `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long.
+    `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long. `KV.RESTORE STAGED id`
+    is `RECORDS` for a staged bucket generation.
     """
-    action, rest = arguments[1].upper(), arguments[2:]
+    action, rest, staged = arguments[1].upper(), arguments[2:], 0
+    if action == b"STAGED":
+        action, rest, staged = b"RECORDS", rest[1:], integer(rest[0], "the id", 1, COUNT_MAX)
     if action in (b"BEGIN", b"HOLD") and len(rest) in (1, 2):
         bucket = rest[1] if len(rest) == 2 else b""
         if len(rest) == 2:
@@ -61,6 +65,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.store.begin_restore(bucket, epoch, connection.pending_reply().tell)
     elif action == b"RECORDS" and rest and len(rest) % 2 == 0 and len(rest) <= 2 * RESTORE_BATCH_RECORDS_MAX:
         records = [(*split_name(name), body) for name, body in zip(rest[::2], rest[1::2], strict=True)]
+        records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in records]
         connection.store.restore(records, connection.pending_reply().tell)
     else:
         raise CallerError(
@@ -96,7 +101,7 @@ COMMANDS = [
         "kv.restore",
         kv_restore,
         3,
-        2 + 2 * RESTORE_BATCH_RECORDS_MAX,
+        3 + 2 * RESTORE_BATCH_RECORDS_MAX,
         "Merge records of a backup into the cluster",
         ADMIN,
         group="kv",

@@ -35,8 +35,10 @@ from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import stored_bucket
 from quorate.core.limits import REPLICAS_MAX
 from quorate.core.operations import AGE_ASSUMED
+from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data import paged_reads
@@ -119,6 +121,10 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
     else:
         options = parse_options(arguments, 2, _GET_OPTIONS)
         limit = options.get(b"TIMEOUT", NO_LIMIT)
+        if b"STAGED" in options:
+            if not _may_stage(connection):
+                return
+            bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(limit))
         if connection.client_release >= first_release.POSSIBLY_FIRST and _answered_in_first_form(
             connection, request, limit
@@ -151,6 +157,10 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         request = PutRequest(bucket, key, value)
     else:
         options = parse_options(arguments, 3, _PUT_OPTIONS)
+        if b"STAGED" in options:
+            if not _may_stage(connection):
+                return
+            bucket = stored_bucket(bucket, options[b"STAGED"])
         limit = options.get(b"TIMEOUT", NO_LIMIT)
         condition, context = _condition(connection, bucket, options)
         request = PutRequest(
@@ -192,6 +202,15 @@ def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
         condition=condition,
     )
     put(connection, request if limit[2] is None else _as_repeat(connection, request, limit[0], limit[2]))
+
+
+def _may_stage(connection: RespConnection) -> bool:
+    """Only admins reach the bucket generation that a load is filling. Replies if this user is none."""
+    account = connection.account
+    if not account.everything:
+        connection.server.logins.audit.denied(account.name, connection.address, "staged")
+        connection.reply(replies.error("NOPERM", f"user '{account.name}' is no admin, and STAGED is for admins"))
+    return bool(account.everything)
 
 
 def _as_repeat(connection: RespConnection, request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
@@ -242,7 +261,12 @@ def _ttl_ms(text: bytes) -> int:
 
 _ttl_s: Final = integer_option("TTL (seconds)", 0, TTL_S_MAX)
 
-_GET_OPTIONS: Final[dict[bytes, Convert]] = {b"R": integer_option("R", 1, REPLICAS_MAX), b"TIMEOUT": time_limit}
+_STAGED: Final[dict[bytes, Convert]] = {b"STAGED": integer_option("STAGED", 1, COUNT_MAX)}
+_GET_OPTIONS: Final[dict[bytes, Convert]] = {
+    **_STAGED,
+    b"R": integer_option("R", 1, REPLICAS_MAX),
+    b"TIMEOUT": time_limit,
+}
 _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CTX": decode_context,
     b"W": integer_option("W", 1, REPLICAS_MAX),
@@ -251,7 +275,7 @@ _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TIMEOUT": time_limit,
     b"IF": bytes,
 }
-_PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, b"TTL": _ttl_ms, b"TYPE": content_type}
+_PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, **_STAGED, b"TTL": _ttl_ms, b"TYPE": content_type}
 
 COMMANDS = [
     direct("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),

@@ -1,0 +1,118 @@
+"""One bucket is deleted. Another is loaded, swapped in and rolled back while clients read it.
+
+    python benchmarks/bucket_generations.py [--keys 1000000] [--prefixes 100000] [--nodes 3]
+
+The readers check every value: none may fail, be missing, or come from a load that is not swapped in. At the end,
+`bucket list` is timed with one key in each of many buckets.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import subprocess
+import tempfile
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from local_nodes import QUORATE, Nodes, running, say
+
+from quorate.cli.connections.link import Link
+from quorate.core.errors import QuorateError
+
+WRITERS = 8
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--prefixes", type=int, default=100_000)
+    parser.add_argument("--nodes", type=int, default=3)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="quorate-buckets-") as name:
+        folder = Path(name)
+        files = [write_rows(folder / f"{edition}.jsonl", options.keys, edition) for edition in (1, 2)]
+        with running(folder / "nodes", options.nodes) as nodes:
+            delete(nodes, files[0])
+            swap_under_reads(nodes, files, options.keys, options.nodes)
+            list_prefixes(nodes, options.prefixes)
+
+
+def write_rows(path: Path, keys: int, edition: int) -> Path:
+    with path.open("w") as file:
+        file.writelines(f'{{"id": "k{number}", "edition": {edition}}}\n' for number in range(keys))
+    return path
+
+
+def bucket(nodes: Nodes, *arguments: object) -> tuple[Any, float]:
+    """(the command's document, its seconds including the start of the program)"""
+    began = time.monotonic()
+    command = [*QUORATE, "bucket", *map(str, arguments), "--node", nodes.address(), "--json"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, check=True)
+    return json.loads(done.stdout), time.monotonic() - began
+
+
+def delete(nodes: Nodes, file: Path) -> None:
+    rows = bucket(nodes, "load", "doomed", file, "--key", "id")[0]["rows"]
+    listed, seconds = bucket(nodes, "list")
+    say(f"{rows} keys are estimated as {listed['doomed']['keys']} in {seconds:.2f} s")
+    say(f"deleted them in {bucket(nodes, 'delete', 'doomed', '--yes')[1]:.2f} s")
+    if "doomed" in bucket(nodes, "list")[0]:
+        raise SystemExit("the deleted bucket is still listed")
+
+
+def swap_under_reads(nodes: Nodes, files: list[Path], keys: int, readers: int) -> None:
+    bucket(nodes, "set", "prices", "read_only=true")
+    bucket(nodes, "load", "prices", files[0], "--key", "id")
+    stop = threading.Event()
+    with ThreadPoolExecutor(readers) as pool:
+        found = [pool.submit(read, nodes.address(number + 1), keys, stop) for number in range(readers)]
+        try:
+            say(f"loaded, verified and swapped in {bucket(nodes, 'load', 'prices', files[1], '--key', 'id')[1]:.1f} s")
+            time.sleep(1)
+            say(f"rolled back in {bucket(nodes, 'rollback', 'prices')[1]:.2f} s")
+            time.sleep(1)
+        finally:
+            stop.set()
+    counts = sum([one.result()[0] for one in found], Counter[str]())
+    editions = [one.result()[1] for one in found]
+    say(f"{counts['ok']} reads, {counts['failed']} failed, {counts['missing']} missing; editions seen: {editions}")
+    if counts["failed"] or counts["missing"] or any(seen != [1, 2, 1] for seen in editions):
+        raise SystemExit("each reader should have seen the editions 1, 2, 1, without a failure")
+
+
+def read(address: str, keys: int, stop: threading.Event) -> tuple[Counter[str], list[int]]:
+    """(the outcomes, the editions in the order in which they appeared)"""
+    counts, editions = Counter[str](), list[int]()
+    with Link(address) as link:
+        while not stop.wait(0.001):
+            try:
+                value = link.command("GET", f"prices:k{random.randrange(keys)}", write=True)  # No retries.
+            except QuorateError:
+                counts["failed"] += 1
+                continue
+            counts["missing" if value is None else "ok"] += 1
+            if value is not None and [edition := json.loads(value)["edition"]] != editions[-1:]:
+                editions.append(edition)
+    return counts, editions
+
+
+def list_prefixes(nodes: Nodes, prefixes: int) -> None:
+    def write(first: int) -> None:
+        with Link(nodes.address()) as link:
+            for number in range(first, prefixes, WRITERS):
+                link.command("SET", f"user{number}:name", "x")
+
+    with ThreadPoolExecutor(WRITERS) as pool:
+        list(pool.map(write, range(WRITERS)))
+    listed, seconds = bucket(nodes, "list")
+    say(f"listed {sum(name.startswith('user') for name in listed)} of {prefixes} prefixes in {seconds:.1f} s")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,38 @@
+"""Pages of the buckets that hold keys, as far as a user may read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from quorate.core.bucket_sizes import SizesPage, SizesRequest
+from quorate.core.keyspace import bucket_name, stored_bucket
+from quorate.core.steps import Wait, run
+from quorate.core.store import ClusterAdmin, Failure
+from quorate.core.users import Account
+
+
+def readable_sizes(
+    store: ClusterAdmin, account: Account, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]
+) -> None:
+    run(_page(store, account, request), reply)
+
+
+async def _page(store: ClusterAdmin, account: Account, request: SizesRequest) -> SizesPage | Failure:
+    """A cursor names a bucket, so a page only ends at one that the user may read."""
+
+    def ask(resume: Callable[[SizesPage | Failure], None]) -> None:
+        store.bucket_sizes(request, resume)
+
+    while True:
+        page = await Wait(ask)
+        if isinstance(page, Failure):
+            return page
+        page = replace(page, buckets=[one for one in page.buckets if account.reads(one.name)])
+        if not page.cursor or account.reads(bucket_name(bytes.fromhex(page.cursor))):
+            return page
+        if page.buckets:
+            last = page.buckets[-1].name
+            return replace(page, cursor=stored_bucket(last, store.bucket_generation(last)).hex())
+        request = replace(request, cursor=page.cursor)

@@ -1,0 +1,76 @@
+"""KV.SIZES, KV.DROP and KV.SWAP: how `quorate bucket` lists, deletes and replaces buckets."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.api.arguments import Convert, cursor, integer, integer_option
+from quorate.api.bucket_sizes import readable_sizes
+from quorate.api.resp import replies
+from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.options import parse_options
+from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import check_bucket_name
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.store import BucketGenerationStep
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+_STEPS: Final[dict[tuple[bytes, int], BucketGenerationStep]] = {
+    (b"STAGE", 3): "stage",
+    (b"COMMIT", 4): "swap",
+    (b"CANCEL", 4): "cancel",
+    (b"ROLLBACK", 3): "rollback",
+    (b"PRUNE", 3): "prune",
+}
+"""By the subcommand and the number of arguments."""
+_SIZES_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"BUCKET": bytes,
+    b"CURSOR": cursor,
+    b"LIMIT": integer_option("LIMIT", 1, BUCKETS_PER_PAGE_MAX),
+}
+
+
+def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.SIZES [BUCKET name] [CURSOR cursor] [LIMIT count]`"""
+    options = parse_options(arguments, 1, _SIZES_OPTIONS)
+    if b"BUCKET" in options:
+        check_bucket_name(options[b"BUCKET"])
+    limit = options.get(b"LIMIT", BUCKETS_PER_PAGE_MAX)
+    request = SizesRequest(options.get(b"BUCKET", b""), options.get(b"CURSOR", ""), limit)
+    pending = connection.pending_reply()
+
+    def on_page(page: SizesPage) -> None:
+        buckets = [
+            {"bucket": one.name.decode(errors="replace"), "keys": one.keys, "bytes": one.size_bytes}
+            for one in page.buckets
+        ]
+        pending.fill(replies.json({"buckets": buckets, "cursor": page.cursor or None, "complete": page.complete}))
+
+    readable_sizes(connection.store, connection.account, request, pending.unless_failed(on_page))
+
+
+def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.DROP bucket`"""
+    check_bucket_name(arguments[1])
+    connection.store.delete_buckets([arguments[1]], connection.pending_reply().tell)
+
+
+def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.SWAP STAGE|ROLLBACK|PRUNE bucket`, `KV.SWAP COMMIT|CANCEL bucket id`. An empty name stands for all."""
+    step = _STEPS.get((arguments[1].upper(), len(arguments)))
+    if step is None:
+        raise CallerError(
+            "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
+        )
+    staged = integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
+    connection.store.change_bucket_generation(arguments[2], step, staged, connection.pending_reply().tell)
+
+
+COMMANDS = [
+    Command("kv.sizes", kv_sizes, 1, 7, "A page of the buckets that hold keys, with their sizes", ADMIN, group="kv"),
+    Command("kv.drop", kv_drop, 2, 2, "Delete all keys of a bucket", ADMIN, group="kv"),
+    Command("kv.swap", kv_swap, 3, 4, "Stage, swap in or roll back a bucket generation", ADMIN, group="kv"),
+]

@@ -1,0 +1,220 @@
+"""Estimates the keys and bytes of buckets, page by page (`core.bucket_sizes`).
+
+Every member in reach counts the partitions of which it is the first replica in reach, and the node that was asked adds
+the figures. A member merges its partitions in the order of their stored buckets, so a page costs one seek for each
+partition, and one for each partition of each bucket on it.
+
+In a large bucket, a member decodes only the first records to find the share of live keys, and counts only the first
+partitions. It assumes that its other partitions with records of the bucket hold as many.
+
+Rejected: exact counters (every write would pay for them, and expiry would not change them).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL
+from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
+from quorate.core.envelope import unpack
+from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.generations import lives
+from quorate.core.keyspace import bucket_name, prefix_end
+from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.core.messages import CensusAsk, CensusReply, Status
+from quorate.core.ports import Space
+from quorate.core.ranges import STORED_BUCKET_BYTES_MAX
+from quorate.core.record import decode_record
+from quorate.core.store import Failure
+from quorate.node.peers.steps import Wait, answers, pause, run, together
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.storage.bucket_ranges import first_bucket
+
+DECODED_MAX: Final = 4_000
+"""Records of one bucket that a member decodes."""
+COUNTED_MAX: Final = 20_000
+COUNTED_BYTES_MAX: Final = 64 * MIB
+"""After so many records or bytes of one bucket, a member begins no further partition."""
+CHUNK_RECORDS: Final = 256
+SEEKS_PER_TURN: Final = 32
+PAGE_MS: Final = 500
+TIMEOUT_MS: Final = 4_000
+RUNNING_MAX: Final = 16
+
+
+class _Tally:
+    """What a member has counted of one bucket."""
+
+    def __init__(self) -> None:
+        self.partitions = self.skipped = self.records = self.size_bytes = 0
+        self.decoded = self.decoded_bytes = self.live = self.live_bytes = 0
+
+    def add(self, key: bytes, stored: bytes, now_ms: int) -> None:
+        size_bytes = len(key) + len(stored)
+        self.records += 1
+        self.size_bytes += size_bytes
+        if self.decoded < DECODED_MAX or not self.live:
+            self.decoded += 1
+            self.decoded_bytes += size_bytes
+            if _is_live(key, stored, now_ms):
+                self.live += 1
+                self.live_bytes += size_bytes
+
+    @property
+    def suffices(self) -> bool:
+        return self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
+
+    def estimate(self) -> tuple[int, int]:
+        """(keys, bytes)"""
+        if not self.live:
+            return 0, 0
+        scale = 1 + self.skipped / self.partitions
+        keys = self.records * self.live / self.decoded
+        return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
+
+
+def _is_live(key: bytes, stored: bytes, now_ms: int) -> bool:
+    try:
+        return lives(decode_record(unpack(key, stored)[2]), now_ms)
+    except (DamagedRecord, msgspec.DecodeError):
+        return True  # Another replica probably has it.
+
+
+def _position(stored: bytes) -> bytes:
+    """Where a stored bucket begins in each partition."""
+    return bytes([len(stored)]) + stored
+
+
+class BucketCensus:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._rings = coordinator.rings
+        self._commits = coordinator.storage.commits
+        self._running = 0
+        self._seeks = 0
+        self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})
+
+    def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
+        """See `core.store.ClusterAdmin.bucket_sizes`."""
+        try:
+            after = bytes.fromhex(request.cursor)
+        except ValueError:
+            after = None
+        if after is None or len(after) > STORED_BUCKET_BYTES_MAX:
+            reply(Failure("caller", "the cursor is malformed; pass the one that the previous page returned, unchanged"))
+        elif not self._view.serves:
+            reply(Failure("unavailable", self._rings.why_not_serving))
+        else:
+            run(self._page(request.bucket, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
+
+    async def _page(self, only: bytes, after: bytes, limit: int) -> SizesPage | Failure:
+        view, own = self._view, self._ports.number
+        # Nodes of the first level do not know the question, so this node's own partitions have to do.
+        asks = view.metadata.level >= BUCKET_GENERATIONS_LEVEL
+        others = [member for member in view.other_numbers if asks and self._peers.usable(member)]
+
+        def question(number: int) -> CensusAsk:
+            return CensusAsk(number, [own, *others], only, after, limit)
+
+        here = Wait[dict[int, CensusReply]](lambda resume: self._count(question(0), lambda one: resume({own: one})))
+        mine, theirs = await together([here, answers(self._peers, others, question, TIMEOUT_MS)])
+        replies = {member: one for member, one in {**mine, **theirs}.items() if one.status == Status.OK}
+        if missing := [member for member in (own, *others) if member not in replies]:
+            return self._peers.failure("unavailable", "the keys could not be counted in time", missing)
+        upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
+        sums: dict[bytes, tuple[int, int]] = {}
+        for stored, keys, size_bytes in [size for one in replies.values() for size in one.sizes]:
+            if keys and (not upto or _position(stored) <= upto):
+                before = sums.get(stored, (0, 0))
+                sums[stored] = before[0] + keys, before[1] + size_bytes
+        live = [stored for stored in sorted(sums, key=_position) if view.bucket_generations.is_live(stored)]
+        if len(live) > limit:
+            live, upto = live[:limit], _position(live[limit - 1])
+        placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
+        complete = all(any(member in replies for member in placement.keepers) for placement in placements)
+        return SizesPage([BucketSize(bucket_name(one), *sums[one]) for one in live], upto[1:].hex(), complete)
+
+    def _on_ask(self, member: int, message: CensusAsk, age_ms: float) -> None:
+        def send(reply: CensusReply) -> None:
+            self._ports.transport.send(member, reply)
+
+        self._count(message, send)
+
+    def _count(self, ask: CensusAsk, reply: Callable[[CensusReply], None]) -> None:
+        async def counted() -> CensusReply:
+            self._running += 1
+            try:
+                found = await self._sizes(ask)
+            except StorageError:
+                found = CensusReply(ask.id, Status.FENCED, [], b"")
+            self._running -= 1
+            return found
+
+        if self._running >= RUNNING_MAX:
+            reply(CensusReply(ask.id, Status.OVERLOADED, [], b""))
+        else:
+            run(counted(), reply)
+
+    async def _sizes(self, ask: CensusAsk) -> CensusReply:
+        """Raises `StorageError`."""
+        clock, table = self._ports.clock, self._view.bucket_generations
+        ends_ms = clock.monotonic_ms() + PAGE_MS
+        start, end = prefix_end(_position(ask.after)) if ask.after else b"", b"\xff"
+        if ask.bucket:
+            start = _position(table.live(ask.bucket))
+            end = prefix_end(start)
+        self._commits.flush()
+        heads: list[tuple[bytes, int]] = []
+        for partition in range(self._view.ring.partitions):
+            await self._seek(heads, partition, start, end)
+        sizes: list[tuple[bytes, int, int]] = []
+        while heads:
+            position, tally = heads[0][0], _Tally()
+            stored = position[1:]
+            placements = self._view.bucket(stored).placements if table.is_live(stored) else []
+            while heads and heads[0][0] == position:
+                partition = heapq.heappop(heads)[1]
+                keepers = placements[partition].keepers if placements else ()
+                if next((member for member in keepers if member in ask.members), 0) == self._ports.number:
+                    await self._count_range(partition.to_bytes(2, "big") + position, tally)
+                await self._seek(heads, partition, prefix_end(position), end)
+            if tally.live:
+                sizes.append((stored, *tally.estimate()))
+            if heads and (len(sizes) >= ask.limit or clock.monotonic_ms() >= ends_ms):
+                return CensusReply(ask.id, Status.OK, sizes, stored)
+        return CensusReply(ask.id, Status.OK, sizes, b"")
+
+    async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
+        """Add the partition's next bucket to `heads`."""
+        begin = partition.to_bytes(2, "big")
+        if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
+            heapq.heappush(heads, (prefix[2:], partition))
+        self._seeks += 1
+        if self._seeks % SEEKS_PER_TURN == 0:
+            await pause(self._ports, 0)
+
+    async def _count_range(self, prefix: bytes, tally: _Tally) -> None:
+        if tally.suffices:
+            tally.skipped += 1
+            return
+        tally.partitions += 1
+        start = prefix
+        while start := self._count_chunk(start, prefix_end(prefix), tally):
+            await pause(self._ports, 0)
+
+    def _count_chunk(self, start: bytes, end: bytes, tally: _Tally) -> bytes:
+        """Where to continue; empty at the end."""
+        now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
+        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+            tally.add(key, stored, now_ms)
+            if tally.records % CHUNK_RECORDS == 0 or tally.size_bytes >= bytes_max:
+                return key + b"\0"
+        return b""

@@ -1,0 +1,1 @@
+"""The buckets workload: a bucket is deleted, loaded and rolled back under requests and faults."""

@@ -1,0 +1,70 @@
+"""What reads may return while a bucket is deleted and replaced. It imports nothing from `quorate`.
+
+A bucket is a series of *periods*, each with one set of keys, its *edition*. A delete or a load begins a new edition,
+and a rollback returns to an earlier one. Periods overlap: the next begins when the operator sends the order, and the
+present one ends when no quorum can use it any more.
+
+A read is right if one edition that it overlaps explains it: all its values were written to that edition, and it finds
+a value if the edition had surely received one. Clients never delete single keys.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Period:
+    edition: int
+    began_us: float
+    ended_us: float = math.inf
+
+
+@dataclass
+class Write:
+    key: bytes
+    value: bytes
+    began_us: float
+    acknowledged_us: float = math.inf
+    edition: int | None = None
+    """Of a load, which names it."""
+
+
+@dataclass
+class Read:
+    key: bytes
+    values: list[bytes]
+    began_us: float
+    ended_us: float
+
+
+@dataclass
+class Model:
+    periods: list[Period] = field(default_factory=lambda: [Period(0, 0)])
+    writes: list[Write] = field(default_factory=list)
+    reads: list[Read] = field(default_factory=list)
+
+    def unexplained(self) -> list[str]:
+        return [
+            f"{read.key!r} has {read.values} at {read.ended_us / 1000:.1f} ms, which no live edition explains"
+            for read in self.reads
+            if not any(self._explains(one, read) for one in self._editions(read.began_us, read.ended_us))
+        ]
+
+    def _editions(self, began_us: float, ended_us: float) -> list[int]:
+        return sorted({one.edition for one in self.periods if one.began_us <= ended_us and began_us <= one.ended_us})
+
+    def _reached(self, write: Write) -> list[int]:
+        """The editions that a write may have gone to. One that failed may have gone to a period that has ended, at a
+        node that was cut off, and a rollback may show it."""
+        if write.edition is not None:
+            return [write.edition]
+        return self._editions(write.began_us if write.acknowledged_us < math.inf else 0, write.acknowledged_us)
+
+    def _explains(self, edition: int, read: Read) -> bool:
+        writes = [write for write in self.writes if write.key == read.key]
+        if not read.values:
+            return not any(one.acknowledged_us < read.began_us and self._reached(one) == [edition] for one in writes)
+        by_value = {write.value: write for write in writes}
+        return all(value in by_value and edition in self._reached(by_value[value]) for value in read.values)

@@ -1,0 +1,229 @@
+"""One run of the buckets workload: clients read and write, faults come and go, and an operator replaces the bucket.
+
+Each order is one round. At the end the model judges every read, and no disk may hold a dropped record.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.core.bucket_generations import Entry
+from quorate.core.buckets import BucketProperties, Conflicts
+from quorate.core.keyspace import bucket_generation_of, split_storage_key, stored_bucket
+from quorate.core.ports import Space
+from quorate.core.store import Admin, BucketGenerationStep, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.node import Node
+from quorate.node.options import NodeOptions
+from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.links import LinkFaults
+from quorate_testing.sim.faults.processes import ProcessFaults
+from quorate_testing.sim.faults.scene import Scene, Stakes
+from quorate_testing.sim.history import History, Violation
+from quorate_testing.sim.layout import Layout
+from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Operator, Reply, Stuck
+from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.trace import Trace
+
+BUCKET: Final = b"b"
+FAULTS: Final = ("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss")
+KINDS: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
+SECONDS_PER_ROUND: Final = 3
+VIOLATIONS_MAX: Final = 20
+
+
+class BucketSimulation:
+    """The parts of one run, put together from its seed."""
+
+    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
+        self.seed, self.options = seed, options
+        streams = Streams(seed)
+        self._rng = rng = streams.stream("run")
+        self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
+        self.cluster = Cluster(
+            nodes=options.nodes or rng.choice((3, 4)),
+            # Strict, so that every read meets every acknowledged write.
+            defaults=BucketProperties(conflicts=rng.choice(KINDS), strict=True),
+            loop=self.loop,
+            streams=streams,
+            trace=self.trace,
+            observer=self.observer,
+            options=NodeOptions(anti_entropy_interval_ms=3_000),
+            layout=Layout(16),
+        )
+        stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
+        self._scene = Scene(self.cluster, stakes, streams, self.trace, options.skipped)
+        self._links = LinkFaults(self._scene)
+        self._inject = {**ProcessFaults(self._scene).injectors(), **self._links.injectors()}
+        self._operator = Operator(self.cluster)
+        self._model = Model()
+        self._previous: int | None = None
+        """The edition that a rollback returns to."""
+        self._versions: dict[int, int] = {}
+        """Member → the newest ring that it was seen to use."""
+        self._requesting = False
+        self._violations: list[Violation] = []
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        return [(BUCKET, b"k%d" % number) for number in range(2 * self.options.keys)]
+
+    def found(self) -> list[Violation]:
+        return self.cluster.rings.violations + self._violations
+
+    def run(self) -> Outcome:
+        try:
+            self._heal()
+            self._requesting = True
+            self._request()
+            for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
+                self._round(number)
+            self._requesting = False
+            self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation stay")
+        except Stuck as stuck:
+            self._violations.append(Violation("heal", str(stuck)))
+        except Exception as error:
+            self._violations.append(Violation("exception", f"{type(error).__name__}: {error}"))
+        self._violations += [Violation("model", text) for text in self._model.unexplained()]
+        return Outcome(
+            seed=self.seed,
+            trace_hash=self.trace.digest(),
+            events=self.trace.events,
+            virtual_ms=self.loop.now_us // 1000,
+            durability=self.cluster.defaults.durability,
+            operations={"get ok": len(self._model.reads), "put": len(self._model.writes)},
+            faults=dict(sorted(self._scene.counts.items())),
+            violations=self.found()[:VIOLATIONS_MAX],
+            nodes=len(self.cluster.machines),
+            occurred=list(self._scene.happened),
+        )
+
+    # The operator.
+
+    def _round(self, number: int) -> None:
+        model, rng = self._model, self._rng
+        order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
+        staged = self._load(number) if order == "load" else 0
+        self._disturb(number)
+        self._pass(rng.uniform(0, 300))
+        present = model.periods[-1]
+        edition = self._previous if order == "rollback" and self._previous is not None else number
+        self._previous = None if order == "delete" else present.edition
+        model.periods.append(Period(edition, self.loop.now_us))
+        self._scene.note(None, "operator", f"{order}: edition {edition}")
+        self._order("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
+        version = self.cluster.ring.version
+        self._wait(lambda: self._behind(version) <= 1, "the members do not adopt the ring")
+        present.ended_us = self.loop.now_us
+        self._wait(lambda: not self._scene.running, "the faults do not end")
+        self._heal()
+        self._pass(rng.choice((100.0, 1_500.0)))
+
+    def _order(self, step: BucketGenerationStep | None, staged: int) -> None:
+        """Have exactly one change decided. None: a delete."""
+        before = self._entry()
+
+        def give(node: Node, reply: Reply) -> None:
+            if self._entry() != before:
+                reply(Admin({}))
+            elif step is None:
+                node.delete_buckets([BUCKET], reply, before.live)
+            else:
+                node.change_bucket_generation(BUCKET, step, before.changed if step == "rollback" else staged, reply)
+
+        self._operator.order(give)
+        self._wait(lambda: not self._operator.pending and self._entry() != before, "an order is never done")
+
+    def _entry(self) -> Entry:
+        return self.cluster.rings.newest.metadata.bucket_generations.entry(BUCKET)
+
+    def _load(self, edition: int) -> int:
+        """Stage a bucket generation, and write some of the keys to it."""
+        self._order("stage", 0)
+        self._heal()
+        staged = self._entry().staged or 0
+        for _, key in self._rng.sample(self.names(), self.options.keys):
+            value = b"loaded %d" % edition
+            self._model.writes.append(Write(key, value, 0, 0, edition))
+            self._operator.order(partial(_put, PutRequest(stored_bucket(BUCKET, staged), key, value)))
+        self._wait(lambda: not self._operator.pending, "a load is never stored")
+        return staged
+
+    def _behind(self, version: int) -> int:
+        for number, machine in self.cluster.machines.items():
+            if machine.node is not None:
+                self._versions[number] = machine.node.view.version
+        return sum(self._versions.get(number, 0) < version for number in self.cluster.machines)
+
+    def _dropped_records(self) -> bool:
+        entry = self._entry()
+        keys = [key for machine in self.cluster.machines.values() for key in machine.disk.values[Space.DATA]]
+        return any(bucket_generation_of(split_storage_key(key)[1]) not in (entry.live, entry.previous) for key in keys)
+
+    # Clients.
+
+    def _request(self) -> None:
+        """Send one request, without waiting for earlier ones."""
+        if not self._requesting:
+            return
+        rng, model, began_us = self._rng, self._model, self.loop.now_us
+        self.loop.after_ms(rng.exponential(12.0), self._request)
+        machine, (_, key) = rng.choice(list(self.cluster.machines.values())), rng.choice(self.names())
+        node, process = machine.node, machine.process
+        if not machine.ready or node is None or process is None:
+            return
+        write = Write(key, b"%d" % len(model.writes), began_us)
+
+        def on_result(result: Any) -> None:
+            if isinstance(result, PutResult):
+                write.acknowledged_us = self.loop.now_us
+            elif isinstance(result, GetResult):
+                model.reads.append(Read(key, [one.value for one in result.siblings], began_us, self.loop.now_us))
+
+        if rng.chance(0.15):
+            model.writes.append(write)
+            process.call_soon(lambda: node.put(PutRequest(BUCKET, key, write.value), on_result))
+        else:
+            process.call_soon(lambda: node.get(GetRequest(BUCKET, key), on_result))
+
+    # Faults.
+
+    def _disturb(self, number: int) -> None:
+        kinds = [kind for kind in FAULTS if kind in self.options.faults]
+        self._scene.running = True
+        for place in range(self._rng.below(3) if kinds else 0):
+            kind, fault = self._rng.choice(kinds), self._scene.occurrence(f"f{10 * number + place}")
+            if fault and (what := self._inject[kind](fault)):
+                self._scene.note(fault, kind, what)
+        self.loop.after_ms(self._rng.uniform(400.0, 1_500.0), self._end_faults)
+
+    def _end_faults(self) -> None:
+        self._scene.running = False
+        self._links.heal()
+        for number, machine in self.cluster.machines.items():
+            if machine.returns:
+                self.cluster.start(number)
+
+    def _heal(self) -> None:
+        cluster = self.cluster
+        self._end_faults()
+        self._wait(lambda: cluster.whole() and not self._behind(cluster.ring.version), "the cluster does not heal")
+
+    def _pass(self, delay_ms: float) -> None:
+        self.loop.run_until(self.loop.now_us + int(1000 * delay_ms))
+
+    def _wait(self, condition: Callable[[], bool], problem: str) -> None:
+        limit_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS
+        while not condition():
+            if self.loop.now_us > limit_us:
+                raise Stuck(problem)
+            self._pass(5)
+
+
+def _put(request: PutRequest, node: Node, reply: Reply) -> None:
+    node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))

@@ -1,0 +1,66 @@
+"""`bucket list`, `delete`, `load`, `rollback`, `read_only` and `restore --replace`, on real nodes."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorate.cli.connections.link import Link
+from quorate.core.errors import CallerError
+from tests.conftest import Cluster, MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+
+def run(cluster: Cluster, *arguments: object) -> Any:
+    done = cluster.cli(*map(str, arguments), "--json")
+    assert done.returncode == 0, done.stderr.decode()
+    return json.loads(done.stdout)
+
+
+def counts(cluster: Cluster) -> dict[str, int]:
+    return {name: found["keys"] for name, found in run(cluster, "bucket", "list").items()}
+
+
+def rows(path: Path, *pairs: tuple[str, int]) -> Path:
+    path.write_text("".join(json.dumps({"id": key, "price": price}) + "\n" for key, price in pairs))
+    return path
+
+
+def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster(1)
+    with Link(cluster.address()) as link:
+
+        def prices() -> list[int | None]:
+            return [(found := link.command("GET", f"p:{key}")) and json.loads(found)["price"] for key in "abc"]
+
+        link.command("SET", "shop:a", "1")
+        link.command("KV.BUCKET", "p", "read_only=true")
+        first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))
+        run(cluster, "bucket", "load", "p", *first, "--key", "id")
+        run(cluster, "bucket", "load", "p", rows(tmp_path / "3.jsonl", ("c", 2)), "--key", "id")
+        assert prices() == [None, None, 2]
+        for write in (("SET", "p:a", "x"), ("DEL", "p:c"), ("EXPIRE", "p:c", 1), ("KV.DROP", "p")):
+            with pytest.raises(CallerError, match="read-only"):
+                link.command(*write)
+
+        (tmp_path / "bad.jsonl").write_text('{"id": "a", "price": 9}\n{"no id": 1}\n')
+        failed = cluster.cli("bucket", "load", "p", str(tmp_path / "bad.jsonl"), "--key", "id")
+        assert failed.returncode and b"line 2" in failed.stderr
+        run(cluster, "bucket", "rollback", "p")
+        assert prices() == [1, 1, None]
+
+        run(cluster, "backup", tmp_path / "backups")
+        run(cluster, "bucket", "delete", "shop", "--yes")
+        link.command("KV.SWAP", "ROLLBACK", "p")
+        link.command("SET", "later:a", "1")
+        assert counts(cluster) == {"later": 1, "p": 1}
+        assert run(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 3
+        assert (prices(), link.command("GET", "shop:a"), link.command("GET", "later:a")) == ([1, 1, None], b"1", None)
+        link.command("KV.SWAP", "ROLLBACK", "")
+        assert (prices(), link.command("GET", "later:a")) == ([None, None, 2], b"1")
+        run(cluster, "restore", tmp_path / "backups", "--replace", "--bucket", "shop")
+        assert {one["bucket"] for one in link.document("KV.SIZES")["buckets"]} == {"p", "shop", "later"}

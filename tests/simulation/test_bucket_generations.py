@@ -1,0 +1,34 @@
+"""The buckets workload, and its model."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.run import run
+
+
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow), pytest.param(3, marks=pytest.mark.slow)])
+def test_reads_see_one_edition_under_faults(seed: int) -> None:
+    outcome = run(seed, SimOptions(workload="buckets", seconds=12))
+    assert outcome.violations == [] and outcome.operations["get ok"] > 100
+
+
+@pytest.mark.parametrize(
+    ("values", "at_us", "explained"),
+    [
+        ([b"old"], 15, True),
+        ([], 15, True),
+        ([b"old"], 25, False),
+        ([], 5, False),
+        ([b"old"], 45, True),
+        ([], 45, False),
+    ],
+)
+def test_the_model_allows_a_value_only_while_its_edition_is_live(
+    values: list[bytes], at_us: int, explained: bool
+) -> None:
+    periods = [Period(0, 0, 20), Period(1, 10, 40), Period(0, 30)]
+    model = Model(periods, [Write(b"k", b"old", 1, 2)], [Read(b"k", values, at_us, at_us)])
+    assert (not model.unexplained()) == explained
