@@ -38,6 +38,9 @@ WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the w
 Member = tuple[bytes, CellValue]
 """A member and its value."""
 
+_FOLDED_PER_TURN: Final = 5_000
+"""Cells that `fold` converts between two pauses."""
+
 # Reading.
 
 
@@ -97,7 +100,22 @@ async def count(session: Session, key: Key, kind: bytes) -> int:
 async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> int:
     """The number of members that all these collections have."""
     found = await read_all(session, keys, kinds)
-    return len(set.intersection(*[{cell.name[1:] for cell in cells} for cells in found]))
+    common: set[bytes] = await fold(session, found, lambda _, one: {cell.name[1:] for cell in one}, set.intersection)
+    return len(common)
+
+
+async def fold(
+    session: Session, found: Sequence[Cells], convert: Callable[[int, Cells], T], combine: Callable[[T, T], T]
+) -> T:
+    """Convert each collection, given its place, and combine it with those before it. Other requests run in between."""
+    result, since_pause = convert(0, found[0]), len(found[0])
+    for place in range(1, len(found)):
+        if since_pause > _FOLDED_PER_TURN:
+            await session.pause()
+            since_pause = 0
+        result = combine(result, convert(place, found[place]))
+        since_pause += len(found[place])
+    return result
 
 
 async def named(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[Cells]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
-from functools import reduce
 
 from quorate.core.cells import SET, values
 from quorate.core.changes import ADDED
@@ -76,17 +75,20 @@ def intersection(one: Members, other: Members) -> Members:
 
 
 def union(one: Members, other: Members) -> Members:
-    return {**one, **other}
+    one.update(other)  # In place: a copy for each key would take quadratic time.
+    return one
 
 
 def difference(one: Members, other: Members) -> Members:
-    return dict.fromkeys([member for member in one if member not in other])
+    for member in other:
+        one.pop(member, None)
+    return one
 
 
 async def combined(session: Session, keys: Sequence[Key], combine: Combine) -> list[bytes]:
     """Combine the sets from the first to the last."""
     found = await cells.read_all(session, keys, SET)
-    result = reduce(combine, [dict.fromkeys([cell.name[1:] for cell in one]) for one in found])
+    result: Members = await cells.fold(session, found, lambda _, one: {cell.name[1:]: None for cell in one}, combine)
     return list(result)
 
 

@@ -7,7 +7,6 @@ members that are added between its read and its write.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
-from functools import reduce
 from math import isnan
 from typing import Final, NamedTuple, TypeVar, cast
 
@@ -197,7 +196,8 @@ def _number(value: float) -> float:
 
 
 def union(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
-    return one | {member: aggregate(one[member], score) if member in one else score for member, score in other.items()}
+    one |= {member: aggregate(one[member], score) if member in one else score for member, score in other.items()}
+    return one
 
 
 def intersection(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
@@ -205,7 +205,9 @@ def intersection(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
 
 
 def difference(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
-    return {member: score for member, score in one.items() if member not in other}
+    for member in other:
+        one.pop(member, None)
+    return one
 
 
 class Combination(NamedTuple):
@@ -219,11 +221,12 @@ class Combination(NamedTuple):
 
 async def combined(session: Session, how: Combination) -> list[Entry]:
     """In no particular order."""
-    weighted = [
-        {member: _number(weight * score) for score, member in SortedSet(found).entries()}
-        for found, weight in zip(await cells.read_all(session, how.keys, COMBINABLE), how.weights, strict=True)
-    ]
-    result = reduce(lambda one, other: how.combine(one, other, how.aggregate), weighted)
+    result = await cells.fold(
+        session,
+        await cells.read_all(session, how.keys, COMBINABLE),
+        lambda place, one: {member: _number(how.weights[place] * score) for score, member in SortedSet(one).entries()},
+        lambda one, other: how.combine(one, other, how.aggregate),
+    )
     return [(score, member) for member, score in result.items()]
 
 

@@ -22,6 +22,17 @@ def test_another_client_is_answered_before_a_command_on_many_keys_ends(name: str
     assert first == b"PONG" and last in (0, [], [None] * len(KEYS))
 
 
+@pytest.mark.parametrize(("name", "reply"), [("SDIFF", []), ("ZDIFF", []), ("SINTERCARD", 1_000)])
+def test_another_client_is_answered_while_large_sets_are_combined(name: str, reply: object) -> None:
+    clients = Clients(defaults=BucketProperties(n=1, r=1, w=1))
+    slow, other = clients.client(), clients.client()
+    slow.call("SADD", "set", *KEYS)
+    slow.transport.written = other.transport.written
+    slow.send((name, *([] if name == "SDIFF" else [20]), *["set"] * 20))
+    other.send(("PING",))
+    assert other.replies() == [b"PONG", reply]
+
+
 def test_a_pattern_that_almost_matches_everywhere() -> None:
     """Byte by byte in Python, this takes minutes."""
     glob = compile_glob(b"*" + b"a" * 2_000 + b"b*")
