@@ -283,6 +283,8 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """(i, n): only the i-th of n disjoint parts of a listing without a tag. A part has whole partitions, or none."""
     after: bytes = b""
     """Without a cursor: begin after this key, which has a tag. It need not exist."""
+    among: tuple[bytes, ...] = ()
+    """With `ALL_BUCKETS`: only these names, or prefixes with a `*`. Replicas of other buckets may then be down."""
 
 
 class KeysPage(msgspec.Struct, frozen=True):

@@ -24,7 +24,7 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 class KeyPattern:
     """`database`: None stands for all of them. Raises `CallerError`."""
 
-    __slots__ = ("_hidden", "_literal", "_skipped", "_test", "bucket", "prefix")
+    __slots__ = ("_hidden", "_literal", "_skipped", "_test", "bucket", "is_everything", "prefix")
 
     def __init__(self, pattern: bytes, database: int | None = 0) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
@@ -34,6 +34,7 @@ class KeyPattern:
         self._skipped = len(databases.PREFIXES[database or 0])
         """Bytes of a name before the part that the pattern describes."""
         self._hidden = databases.PREFIXES[1:] if database == 0 and b":" not in literal else ()
+        self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
         if database:
             self.bucket, self.prefix = databases.BUCKETS[database], literal[:KEY_BYTES_MAX]
@@ -59,9 +60,14 @@ class KeyPattern:
                 found.add(self._literal + b"*")
         return tuple(sorted(found))
 
-    def request(self, bucket: bytes, limit: int, cursor: str) -> KeysRequest:
+    def lists(self, bucket: bytes) -> bool:
+        """False if this bucket belongs to another database, or the pattern names another one."""
+        return bucket + b":" not in self._hidden if self.bucket == ALL_BUCKETS else bucket == self.bucket
+
+    def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:
         """For a page of keys, some of which may match."""
-        return KeysRequest(bucket, self.prefix, limit, cursor)
+        among = self.among(rights) if bucket == ALL_BUCKETS else ()
+        return KeysRequest(bucket, self.prefix, limit, cursor, among=() if b"*" in among else among)
 
     def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
         """The names in database 0 of the keys of a page that match, and that the user may see."""

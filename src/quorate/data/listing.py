@@ -5,7 +5,10 @@ They go through the keys page by page, follow changes of the user's rights, and 
 
 from __future__ import annotations
 
-from typing import Final
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from math import inf
+from typing import Final, NamedTuple
 
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, split_name
@@ -16,6 +19,12 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 
+Drop = Callable[[list[bytes]], Awaitable[bool]]
+"""Deletes whole buckets. False: that is not possible now, and nothing was done."""
+
+DROPPED_KEYS_MIN: Final = 1_000
+"""A flush deletes a bucket as a whole when it has found this many keys in it."""
+_COUNTED_BUCKETS_MAX: Final = 10_000
 _NAME_BYTES: Final = 8
 """What a name takes in a reply, beside its own bytes."""
 
@@ -37,7 +46,8 @@ async def _page(
         if place and len(found) >= limit:
             return found, f"{bucket.hex()}."
         # Another bucket than the cursor's begins anew. That also covers a change of rights between two pages.
-        page = await session.keys(pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else ""))
+        request = pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else "", rights)
+        page = await session.keys(request)
         session.renew_rights()
         found += pattern.names(bucket, page, session.account)
         if page.cursor:
@@ -53,6 +63,9 @@ class _Pages:
         self._session = session
         self._pattern = pattern
         self._cursor: str | None = None
+
+    def restart(self) -> None:
+        self._cursor = None
 
     def __aiter__(self) -> _Pages:
         return self
@@ -97,8 +110,14 @@ async def names(session: Session, pattern: KeyPattern, count_max: int | None = N
     return found
 
 
-async def count(session: Session, pattern: KeyPattern) -> int:
-    return sum([len(page) async for page in _Pages(session, pattern)])
+async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> int:
+    """The number of matching keys. It stops counting when there are more than `enough`."""
+    total = 0
+    async for page in _Pages(session, pattern):
+        total += len(page)
+        if total > enough:
+            break
+    return total
 
 
 async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
@@ -109,14 +128,42 @@ async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
     return None
 
 
-async def delete_all(session: Session, pattern: KeyPattern) -> int:
-    """Delete all matching keys that the user may write. Returns their number."""
-    deleted = 0
-    async for page in _Pages(session, pattern, to_write=True):
-        keys = [key for key in map(split_name, page) if session.account.writes(key[0])]
-        if not deleted:
+class Flushed(NamedTuple):
+    keys: int
+    """Deleted one by one."""
+    buckets: list[bytes]
+    """Deleted as a whole."""
+
+
+async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None) -> Flushed:
+    """Delete all keys of a database, or of all, that the user may write. The pattern is `*`.
+
+    A bucket that turns out to be large is deleted as a whole. Small ones are not: that takes a new version of the ring,
+    which needs a majority of the members and slows the next write of every `conflicts=none` key.
+    """
+    deleted, dropped = 0, list[bytes]()
+    seen: Counter[bytes] = Counter()
+    pages = _Pages(session, pattern, to_write=True)
+    async for page in pages:
+        keys = [key for key in map(split_name, page) if session.account.writes(key[0]) and key[0] not in dropped]
+        whole = pattern.is_everything and session.account.everything
+        seen.update([ALL_BUCKETS if whole else bucket for bucket, _ in keys])
+        large = [ALL_BUCKETS] if whole else list(dict.fromkeys([bucket for bucket, _ in keys]))
+        large = [bucket for bucket in large if seen[bucket] >= DROPPED_KEYS_MIN]
+        if large and drop is not None:
+            if await drop(large):
+                dropped += large
+                session.has_written, session.progress = True, f"{len(dropped)} buckets deleted, then"
+                if whole:
+                    break
+                pages.restart()  # A cursor does not outlive its bucket.
+                continue
+            drop = None
+        if len(seen) > _COUNTED_BUCKETS_MAX:
+            seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
+        if not deleted and not dropped:
             session.progress = ""  # If a delete fails, `for_each` counts those that are done.
         await for_each(session, keys, lambda key: session.put(PutRequest(*key, delete=True)))
         deleted += len(keys)
         session.progress = f"at least {deleted} keys deleted, then"
-    return deleted
+    return Flushed(deleted, dropped)

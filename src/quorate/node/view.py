@@ -22,6 +22,7 @@ from quorate.core.ring.metadata import ClusterMetadata, read_ring
 from quorate.core.ring.regions import TOGETHER, region_of, regions_of
 from quorate.core.ring.succession import converted_bucket
 from quorate.core.ring.transition import Side, StagedRing, side_of
+from quorate.core.users import covers
 
 
 class Placement:
@@ -267,11 +268,19 @@ class ClusterView:
         self.registers_synced = all(view.synced for view in self._views.values() if view.serialised)
         """Do these acknowledge only what is synced?"""
 
-    def listed(self, bucket: bytes) -> list[BucketView]:
-        """The views whose replicas list the keys of `bucket`: its own, or one of each kind for `ALL_BUCKETS`."""
+    def listed(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> list[BucketView]:
+        """The views whose replicas list the keys of `bucket`: its own, or one of each kind for `ALL_BUCKETS`.
+
+        `among` is as in `KeysRequest`.
+        """
         if bucket != ALL_BUCKETS:
             return [self.bucket(bucket)]
-        return list({(view.scheme, view.r): view for view in self._views.values()}.values())
+        views = [
+            view
+            for name, view in self._views.items()
+            if not among or name == DEFAULTS or any(covers(pattern, name) for pattern in among)
+        ]
+        return list({(view.scheme, view.r): view for view in views}.values())
 
     def start_serving(self) -> None:
         """The ring is confirmed: serve, unless other members have to connect first."""

@@ -38,6 +38,7 @@ from quorate.core.causality.dotted_version_vectors import resolve_last_write_win
 from quorate.core.errors import CallerError, StorageError
 from quorate.core.keyspace import (
     ALL_BUCKETS,
+    bucket_name,
     canonical_name,
     check_tag,
     key_hash,
@@ -67,6 +68,7 @@ from quorate.core.messages import (
 from quorate.core.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.core.record import decode_record
 from quorate.core.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest, got
+from quorate.core.users import covers
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.serving.get_operation import NO_ROOM
 from quorate.node.serving.replica import Replica
@@ -208,7 +210,7 @@ class Listing:
         """(R replicas for each kind of bucket, those that lack if there are fewer)."""
         coordinator = self._coordinator
         asked: dict[int, bool] = {}
-        for bucket in coordinator.view.listed(self._request.bucket):
+        for bucket in coordinator.view.listed(self._request.bucket, self._request.among):
             placement = bucket.placements[partition]
             readable = placement.coordinates and not coordinator.filling.may_lack_keys(partition, bucket.scheme)
             readable = readable and not self._replica.abstains(partition, self._request.bucket)
@@ -335,6 +337,10 @@ class Listing:
         if view.has_bucket_generations:
             is_live = view.bucket_generations.is_live
             merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
+        if among := self._request.among:
+            names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]
+            wanted = {name: any(covers(pattern, name) for pattern in among) for name in dict.fromkeys(names)}
+            merged = [item for item, name in zip(merged, names, strict=True) if wanted[name]]
         if not view.has_registers:
             return [(partition, item.key, item.digest) for item in merged if item.live]
         candidates = []

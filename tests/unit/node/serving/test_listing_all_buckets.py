@@ -52,6 +52,15 @@ def test_every_node_lists_each_name_once(cluster: SmallCluster, node: int, limit
     assert sorted(found) == NAMES
 
 
+def test_a_listing_needs_no_replica_of_a_bucket_that_it_leaves_out(cluster: SmallCluster) -> None:
+    cluster.kill(next(one for one in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[one].data)))
+    cluster.world.run(5_000)
+    request = KeysRequest(ALL_BUCKETS, limit=1_000, among=(b"a*", b"default"))
+    page = cluster.call(lambda reply: cluster.nodes[1].keys(request, reply))
+    assert isinstance(page, KeysPage) and not page.cursor
+    assert sorted(page.keys) == [name for name in NAMES if not name.startswith(b"single:")]
+
+
 def test_a_key_whose_only_replica_is_down_is_not_left_out_in_silence(cluster: SmallCluster) -> None:
     home = next(number for number in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[number].data))
     cluster.kill(home)

@@ -10,6 +10,7 @@ FLUSHDB deletes what the user may write in the selected database. Rejected: to f
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -20,13 +21,18 @@ from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
+from quorate.core import steps
+from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import slot_of_name
 from quorate.core.limits import SLOTS
-from quorate.core.store import Failure
+from quorate.core.store import Admin, Failure
 from quorate.data import listing
+from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
 
+COUNTED_KEYS_MAX: Final = 10_000
+"""DBSIZE is exact up to this many keys."""
 _OWN_SLOTS: Final = b"@slots"
 """The end of the name of a client that scans every node."""
 
@@ -65,7 +71,36 @@ async def keys(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await listing.count(call, _pattern(call)))
+    """Exact for a small database, and estimated for a large one."""
+    pattern = _pattern(call)
+    count = await listing.count(call, pattern, COUNTED_KEYS_MAX)
+    if count > COUNTED_KEYS_MAX:
+        estimate = await _estimate(call, pattern)
+        count = await listing.count(call, pattern) if estimate is None else max(count, estimate)
+    return replies.integer(count)
+
+
+async def _estimate(call: Call, pattern: KeyPattern) -> int | None:
+    """None if the nodes cannot give an estimate of all partitions."""
+    total, cursor = 0, ""
+    while call.connected:
+        request = SizesRequest(pattern.bucket, cursor)
+        page: SizesPage | Failure = await steps.Wait(partial(call.connection.server.store.bucket_sizes, request))
+        if isinstance(page, Failure) or not page.complete:
+            return None
+        total += sum([one.keys for one in page.buckets if pattern.lists(one.name) and call.account.reads(one.name)])
+        cursor = page.cursor
+        if not cursor:
+            break
+        await call.pause()
+    return total
+
+
+async def _drop(call: Call, buckets: list[bytes]) -> bool:
+    result: Admin | Failure = await steps.Wait(partial(call.connection.server.store.delete_buckets, buckets))
+    if isinstance(result, Failure) and result.kind == "unknown":
+        raise Failed(result)  # It may still take effect, and would then delete keys that were written after an OK.
+    return not isinstance(result, Failure)
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
@@ -79,8 +114,10 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
     connection, user = call.connection, call.account.name
     pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
-    deleted = await call.outcome(listing.delete_all(call, pattern))
-    result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted} keys deleted"
+    deleted = await call.outcome(listing.delete_all(call, pattern, partial(_drop, call)))
+    result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
+    if not isinstance(deleted, Failure) and deleted.buckets:
+        result += ", and the buckets " + ", ".join([replies.shown(name or b"*") for name in deleted.buckets])
     connection.server.logins.audit.action(user, connection.address, arguments[0].decode().upper(), result)
     return replies.failure(deleted) if isinstance(deleted, Failure) else replies.OK
 
