@@ -38,6 +38,8 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
             return [(found := link.command("GET", f"p:{key}")) and json.loads(found)["price"] for key in "abc"]
 
         link.command("SET", "shop:a", "1")
+        for first in range(0, 6_000, 2_000):  # Large enough for pages.
+            link.command("HSET", "shop:large", *[word for n in range(first, first + 2_000) for word in (n, "v" * 50)])
         link.command("KV.BUCKET", "p", "read_only=true")
         first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))
         run(cluster, "bucket", "load", "p", *first, "--key", "id")
@@ -58,9 +60,11 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
         link.command("KV.SWAP", "ROLLBACK", "p")
         link.command("SET", "later:a", "1")
         assert counts(cluster) == {"later": 1, "p": 1}
-        assert run(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 3
+        assert run(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4
+        assert (link.command("HLEN", "shop:large"), link.command("HGET", "shop:large", 77)) == (6_000, b"v" * 50)
         assert (prices(), link.command("GET", "shop:a"), link.command("GET", "later:a")) == ([1, 1, None], b"1", None)
         link.command("KV.SWAP", "ROLLBACK", "")
         assert (prices(), link.command("GET", "later:a")) == ([None, None, 2], b"1")
         run(cluster, "restore", tmp_path / "backups", "--replace", "--bucket", "shop")
-        assert {one["bucket"] for one in link.document("KV.SIZES")["buckets"]} == {"p", "shop", "later"}
+        sizes = {one["bucket"]: one["bytes"] for one in link.document("KV.SIZES")["buckets"]}
+        assert set(sizes) == {"p", "shop", "later"} and sizes["shop"] > 6_000 * 50

@@ -296,3 +296,21 @@ def test_a_large_bucket_is_estimated_from_some_partitions(monkeypatch: pytest.Mo
     for index in range(400):
         write(cluster, b"b", b"k%d" % index, b"v")
     assert 300 < sizes(cluster)[0][1] < 500
+
+
+def test_every_region_follows_a_swap_and_a_delete_and_keys_count_once() -> None:
+    cluster = MembershipCluster(4, regions=("eu", "us"))
+    fill(cluster, b"b", b"old")
+    load(cluster, b"new")
+    cluster.run_until(lambda: values(cluster, node=2) == [b"new"] * len(KEYS), "the other region has the load")
+    assert sizes(cluster) == [(b"b", len(KEYS))]
+    delete(cluster, b"b", node=2)
+    assert values(cluster, node=1) == []
+    cluster.run_until(lambda: not stored(cluster), "the records are removed", step_ms=200)
+
+
+def test_a_restore_that_holds_writes_also_holds_those_of_a_deleted_bucket() -> None:
+    cluster = MembershipCluster(1)
+    delete(cluster, b"b")
+    done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
+    assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"

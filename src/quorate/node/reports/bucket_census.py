@@ -26,6 +26,7 @@ from quorate.core.generations import lives
 from quorate.core.keyspace import bucket_name, prefix_end
 from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.core.messages import CensusAsk, CensusReply, Status
+from quorate.core.pages.layout import paged_bytes
 from quorate.core.ports import Space
 from quorate.core.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.core.record import decode_record
@@ -60,9 +61,10 @@ class _Tally:
         if self.decoded < DECODED_MAX or not self.live:
             self.decoded += 1
             self.decoded_bytes += size_bytes
-            if _is_live(key, stored, now_ms):
+            is_live, in_pages = _look_at(key, stored, now_ms)
+            if is_live:
                 self.live += 1
-                self.live_bytes += size_bytes
+                self.live_bytes += size_bytes + in_pages
 
     @property
     def suffices(self) -> bool:
@@ -77,11 +79,13 @@ class _Tally:
         return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
 
 
-def _is_live(key: bytes, stored: bytes, now_ms: int) -> bool:
+def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[bool, int]:
+    """(whether a read finds the key, the bytes that it has in pages)"""
     try:
-        return lives(decode_record(unpack(key, stored)[2]), now_ms)
+        record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
-        return True  # Another replica probably has it.
+        return True, 0  # Another replica probably has it.
+    return lives(record, now_ms), paged_bytes(record)
 
 
 def _position(stored: bytes) -> bytes:

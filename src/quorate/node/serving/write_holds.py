@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.core.keyspace import bucket_name
 from quorate.core.ports import Clock
 from quorate.core.store import Failure
 
@@ -45,7 +46,7 @@ class WriteHolds:
 
     def refusal(self, bucket: bytes) -> Failure | None:
         self._expire()
-        if bucket in self.until_ms or b"" in self.until_ms:
+        if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
             return _HELD
         return _BEHIND if _DISK in self.until_ms else None
 
