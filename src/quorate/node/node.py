@@ -222,6 +222,7 @@ class Node:
         self.page_transfer.on_disconnected(member)
         self.peers.detector.on_disconnected(member, now_ms)
         self.peers.requests.on_disconnected(member)
+        self._committer.watches.on_disconnected(member)
 
     def on_candidacy(self, message: messages.Candidacy, answer: Callable[[messages.CandidacyReply], None]) -> None:
         self.ring_service.candidates.on_candidacy(message, answer)

@@ -78,7 +78,7 @@ def test_a_client_waits_through_the_loss_of_the_replica_that_has_its_watch() -> 
     clients.cluster.kill(replica)
     assert worker.replies(SOON_MS) == []
     clients.client(node).send(("RPUSH", "jobs", "a"))
-    assert worker.replies(limits.WATCH_RENEWAL_MS) == [JOB]
+    assert worker.replies(SOON_MS) == [JOB]
 
 
 def test_a_lost_wake_only_delays_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
