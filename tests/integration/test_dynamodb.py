@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,8 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.conftest import Cluster, MakeCluster
+from tests.unit.api.dynamodb.test_streams import replayed, stream
+from tests.unit.api.dynamodb.test_transactions import add
 from tests.unit.table_cluster import definition, index, item
 
 pytestmark = pytest.mark.integration
@@ -35,10 +39,16 @@ def options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = 
     }
 
 
+def records(cluster: Cluster, arn: str) -> list[Any]:
+    streams = _SESSION.client("dynamodbstreams", **options(cluster, 2))
+    (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
+    start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
+    return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]
+
+
 def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Cluster) -> None:
     resource = _SESSION.resource("dynamodb", **options(shared_cluster))
-    stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
-    more = {"GlobalSecondaryIndexes": [index("by_g", "g")], "StreamSpecification": stream}
+    more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **stream()}
     table = resource.create_table(**definition({"pk": "S", "sk": "N", "g": "S"}, **more))
     table.wait_until_exists()
     items = [{"pk": "p", "sk": Decimal(number), "g": "ab"[number % 2], "set": {b"\0"}} for number in range(30)]
@@ -52,11 +62,9 @@ def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Clust
     other = _SESSION.client("dynamodb", **options(shared_cluster, 2))
     pages = other.get_paginator("scan").paginate(TableName=table.name, PaginationConfig={"PageSize": 7})
     assert [page["Count"] for page in pages] == [7, 7, 7, 7, 2]
-    streams = _SESSION.client("dynamodbstreams", **options(shared_cluster, 3))
-    arn = table.latest_stream_arn
-    (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
-    start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
-    assert len(streams.get_records(ShardIterator=start["ShardIterator"])["Records"]) == 30
+    assert len(records(shared_cluster, table.latest_stream_arn)) == 30
+    table.delete()
+    table.wait_until_not_exists()
 
 
 @pytest.mark.slow
@@ -103,3 +111,26 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
     assert refusal(key_id, secret, "other") == "AccessDeniedException"
     user("delete", "shop")
     assert refusal(key_id, secret) == "UnrecognizedClientException"
+
+
+@pytest.mark.slow
+def test_transfers_and_their_stream_survive_a_kill(cluster: Cluster) -> None:
+    clients = [_SESSION.client("dynamodb", **options(cluster, node)) for node in (1, 3)]
+    arn = clients[0].create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
+
+    def transfer(number: int) -> str:
+        if number == 15:
+            cluster.node(2).kill()
+        entries = [add("abc"[number % 3], -number - 1), add("abc"[number % 3 - 1], number + 1), add(f"t{number}", 1)]
+        with suppress(ClientError):
+            clients[number % 2].transact_write_items(TransactItems=entries)
+            return f"t{number}"
+        return ""
+
+    with ThreadPoolExecutor(4) as pool:
+        acknowledged = set(pool.map(transfer, range(40))) - {""}
+    cluster.restart(2)
+    items = {one["pk"]["S"]: one for one in clients[1].scan(TableName="things")["Items"]}
+    assert acknowledged and all(items[name]["n"] == {"N": "1"} for name in acknowledged)
+    assert sum(int(items[name]["n"]["N"]) for name in "abc") == 0
+    assert replayed(records(cluster, arn)) == items

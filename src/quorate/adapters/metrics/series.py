@@ -171,6 +171,15 @@ SERIES: tuple[Series, ...] = (
     _counted("quorate_get_conflicts_total", "resp_get_conflict",
              "Redis GETs that found siblings and returned the newest.",
              "Growing: merge siblings with KV.GET, or set `conflicts=lww`."),
+    # DynamoDB's API
+    _counted("quorate_dynamodb_requests_total", "dynamodb_requests",
+             "Requests to DynamoDB's API that this node has answered."),
+    _counted("quorate_dynamodb_refusals_total", "dynamodb_refusals",
+             "Of those, replies with a status of 4xx, including failed conditions."),
+    _counted("quorate_dynamodb_failures_total", "dynamodb_failures", "Of those, replies with a status of 5xx.",
+             "Rising: items have no majority of their replicas. See `quorate status`."),
+    _counted("quorate_dynamodb_expired_items_total", "dynamodb_expired_items",
+             "Items that this node has deleted because their time to live had passed."),
     # Transactions
     _counted("quorate_transaction_commits_total", "transaction_commits",
              "Transactions, scripts and commands on lists or on several keys that this node has completed."),

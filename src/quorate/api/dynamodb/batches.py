@@ -10,6 +10,7 @@ from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_m
 from quorate.api.dynamodb.clauses import PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import checked_write, projected
 from quorate.api.dynamodb.shapes import checked_request, list_of, map_of, shown, structure, violations
+from quorate.core.errors import CallerError
 from quorate.core.tables import limits
 from quorate.core.tables.errors import Mismatch, invalid
 from quorate.core.tables.table import KEY_MISMATCH, Table
@@ -47,19 +48,19 @@ def _parts(request: Document, operation: str) -> Document:
     return parts
 
 
-async def _try_each(call: Call, parts: Sequence[T], run: Callable[[T], sessions.Operation[R]]) -> list[R | Failed]:
+async def _try_each(call: Call, parts: Sequence[T], run: Callable[[T], sessions.Operation[R]]) -> list[R | Exception]:
     """The result or the failure of each part. Raises if all have failed."""
 
-    async def attempt(part: T) -> R | Failed:
+    async def attempt(part: T) -> R | Exception:
         try:
             return await run(part)
-        except Failed as failed:
-            return failed
+        except (Failed, CallerError) as error:
+            return error
 
     results = await for_each(call.session, parts, attempt)
-    failures = [result for result in results if isinstance(result, Failed)]
+    failures = [result for result in results if isinstance(result, Exception)]
     if len(failures) == len(results):
-        raise max(failures, key=lambda failed: failed.failure.kind == "unknown")
+        raise max(failures, key=lambda error: isinstance(error, Failed) and error.failure.kind == "unknown")
     return results
 
 
@@ -71,8 +72,8 @@ async def batch_get_item(call: Call, request: Document) -> Document:
     unprocessed: Document = {}
     meter, size = Meter(request), 0
     for get, result in zip(gets, results, strict=True):
-        size += 0 if isinstance(result, Failed) else item_size(result)
-        if isinstance(result, Failed) or size > limits.BATCH_REPLY_BYTES_MAX:
+        size += 0 if isinstance(result, Exception) else item_size(result)
+        if isinstance(result, Exception) or size > limits.BATCH_REPLY_BYTES_MAX:
             unprocessed.setdefault(get.label, {**parts[get.label], "Keys": []})["Keys"].append(get.key)
             continue
         meter.read_item(get.table, result, parts[get.label].get("ConsistentRead", False))
@@ -121,7 +122,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
     )
     unprocessed: Document = {}
     for (label, entry), write, result in zip(entries, checked, results, strict=True):
-        if isinstance(result, Failed):
+        if isinstance(result, Exception):
             unprocessed.setdefault(label, []).append(entry)
         else:
             meter.write(write.table, result)

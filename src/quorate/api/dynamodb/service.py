@@ -15,7 +15,7 @@ from quorate.core.store import Failure
 from quorate.core.tables.errors import TableError, invalid
 from quorate.core.tables.values import TOO_DEEP
 
-OPERATIONS: Final = {
+OPERATIONS: Final[dict[str, Operation]] = {
     **{
         f"DynamoDB_20120810.{name}": operation
         for module in (items, batches, queries, transactions, tables)

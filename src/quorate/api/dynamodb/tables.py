@@ -59,6 +59,10 @@ async def update_table(call: Call, request: Document) -> Document:
     return {"TableDescription": description}
 
 
+async def delete_table(call: Call, request: Document) -> Document:
+    return {"TableDescription": describe(call, await call.catalog.delete(call.session, request["TableName"]))}
+
+
 async def list_tables(call: Call, request: Document) -> Document:
     after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_MAX)
     names = [table.name for table in await call.catalog.all(call.session) if table.name > after]
@@ -236,6 +240,7 @@ _BACKUPS: Final = structure(
 OPERATIONS: Final = {
     "CreateTable": Operation(create_table, _CREATE, is_audited=True),
     "UpdateTable": Operation(update_table, _UPDATE, is_audited=True),
+    "DeleteTable": Operation(delete_table, _NAMED, is_audited=True),
     "DescribeTable": Operation(describe_table, _NAMED),
     "ListTables": Operation(list_tables, structure(Limit=Shape(int, 1, _LISTED_MAX), ExclusiveStartTableName=NAME)),
     "TagResource": Operation(tag_resource, structure("ResourceArn", "Tags", **_ARN, Tags=_TAGS)),

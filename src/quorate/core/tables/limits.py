@@ -44,6 +44,8 @@ SETTLING_MS: Final = 2 * DESCRIPTION_LEASE_MS
 """After this time, all nodes use a changed description."""
 LISTED_ITEMS_MAX: Final = 250
 """Items that are decoded in one turn of the event loop."""
+ITEM_BYTES_PER_PAGE_BYTE: Final = 16
+"""A page of an index ends early if its whole items take so many times the size of a page."""
 STREAM_PAGE_BYTES: Final = 16 * KIB
 STREAMS_MAX: Final = 16
 """Of one table, including those that were disabled in the last 24 hours."""

@@ -69,8 +69,6 @@ def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
 def checked(given: Any, depth: int = 1) -> Value:
     """The canonical form of a value from a request. Raises `TableError`."""
     kind, content = _only_member(given)
-    if type(content) is not _JSON_TYPES[kind]:
-        raise malformed(content, _JSON_TYPES[kind])
     if depth > NESTING_MAX:
         raise invalid(TOO_DEEP)
     if kind in SCALARS:
@@ -94,7 +92,10 @@ def _only_member(given: Any) -> tuple[str, Any]:
         raise invalid(f"Supplied AttributeValue is empty, {_ONE_TYPE}")
     if len(members) > 1:
         raise invalid(SEVERAL_TYPES)
-    return members[0]
+    kind, content = members[0]
+    if type(content) is not _JSON_TYPES[kind]:
+        raise malformed(content, _JSON_TYPES[kind])
+    return kind, content
 
 
 def _scalar(kind: str, text: str) -> str:

@@ -1,13 +1,14 @@
 """Creates, finds, changes and deletes tables.
 
-Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one version of the ring.
-Deleting a table changes the ring, and no node caches that a table is absent. So creating and deleting hold at every
-node when they return.
+Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one bucket generation.
+Deleting a table ends the generation, and no node caches that a table is absent. So creating and deleting hold at
+every node when they return.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -35,7 +36,7 @@ _BUCKET_PAUSE_MS: Final = 200
 class _Lease(NamedTuple):
     table: Table
     read_ms: float
-    ring_version: int
+    generation: int
 
 
 class Catalog:
@@ -60,25 +61,25 @@ class Catalog:
         require(session.account, need, table.bucket)
         return table
 
-    def knows_stream(self, session: Session, table: Table) -> bool:
-        """False if the table's stream may have been enabled or disabled for longer than `SETTLING_MS`."""
+    def is_current(self, session: Session, table: Table) -> bool:
+        """False if the table was deleted, or if its stream may have changed more than `SETTLING_MS` ago."""
         lease = self._leases.get(table.name)
-        return (
-            lease is not None and self._holds(session, lease, limits.SETTLING_MS) and lease.table.stream == table.stream
-        )
+        if lease is None or not self._holds(session, lease, limits.SETTLING_MS):
+            return False
+        return lease.table.id == table.id and lease.table.stream == table.stream
 
     def _holds(self, session: Session, lease: _Lease, duration_ms: int) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < duration_ms
-        return is_recent and lease.ring_version == self._node.ring().version
+        return is_recent and lease.generation == self._node.bucket_generation(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
         """The current description."""
-        read_ms, version = session.database.clock.monotonic_ms(), self._node.ring().version
+        read_ms, generation = session.database.clock.monotonic_ms(), self._node.bucket_generation(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._leases) > _LEASES_MAX:
             self._leases.pop(name if table is None else next(iter(self._leases)), None)
         if table is not None and (name not in self._leases or self._leases[name].read_ms <= read_ms):
-            self._leases[name] = _Lease(table, read_ms, version)
+            self._leases[name] = _Lease(table, read_ms, generation)
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
@@ -152,6 +153,36 @@ class Catalog:
         table = await transact(session, [key], body)
         self._leases.pop(name, None)
         return table
+
+    async def delete(self, session: Session, name: str) -> Table:
+        """If this is interrupted, `upkeep` finishes it."""
+
+        def mark(table: Table) -> Table:
+            if table.protected:
+                protected = "Resource cannot be deleted as it is currently protected against deletion"
+                raise invalid(f"{protected}. Disable deletion protection first.")
+            return replace(table, deleting=True)
+
+        table = await self.change(session, name, mark)
+        await self.drop(session, table.bucket)
+        return table
+
+    async def drop(self, session: Session, bucket: bytes) -> None:
+        """Delete all keys of a bucket whose table is marked as `deleting`. The bucket keeps its settings."""
+        for _ in range(_BUCKET_ATTEMPTS):
+            # The generation is read first, so a table that is created after the description was read stays.
+            delete = partial(self._node.delete_buckets, [bucket], if_live=self._node.bucket_generation(bucket))
+            table = await self.read(session, bucket)
+            if table is None or not table.deleting:
+                return
+            result = await steps.Wait[Admin | Failure](delete)
+            if isinstance(result, Admin):
+                return
+            if result.missing:
+                break
+            await session.pause(_BUCKET_PAUSE_MS * session.database.random())
+        assert isinstance(result, Failure), "otherwise the loop has returned"
+        raise Failed(result)
 
 
 def _existing(table: Table | None, name: str) -> Table:

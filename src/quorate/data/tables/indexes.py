@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorate.core.item_keys import term_of
 from quorate.core.tables import limits
 from quorate.core.tables.table import Index, Table
-from quorate.core.tables.values import Item, Value, comparable, item_size
+from quorate.core.tables.values import Item, Value, comparable
 from quorate.data.session import Session
 from quorate.data.tables import reads
 from quorate.data.tables.key_ranges import KeyRange
@@ -50,7 +50,7 @@ class IndexQuery:
                 if term is not None and term.startswith(places.prefix):
                     place = term + table.key_of(item)[1]
                     if places.contains(place):
-                        first.append((place, item_size(item), item))
+                        first.append((place, reads.weight(item, table.entry(item, index)), item))
             first.sort(reverse=self._reverse)
             if _cut(first, count):
                 # Nothing after the last item that is kept can be among the first.

@@ -65,18 +65,25 @@ class Page(NamedTuple):
     """It has ended at a limit, so more items may follow."""
 
 
+def weight(item: Item, entry: Item | None) -> int:
+    """How much of a page an entry of an index fills. The whole item is in memory, so a share of that counts too."""
+    return max(item_size(entry), item_size(item) // limits.ITEM_BYTES_PER_PAGE_BYTE)
+
+
 async def read_page(session: Session, source: Source, table: Table, index: Index | None, limit: int) -> Page:
     """The next `limit` items that are in the index, or fewer if they reach 1 MB."""
     items: list[Item] = []
-    size = 0
+    size = filled = 0
     while (more := await source.more(limit - len(items))) is not None:
         for item in more:
             entry = item if index is None else table.entry(item, index)
             if entry is None:
                 continue
             items.append(item)
-            size += item_size(entry)
-            if len(items) == limit or size >= limits.PAGE_BYTES_MAX:
+            entry_size = item_size(entry)
+            size += entry_size
+            filled += entry_size if entry is item else weight(item, entry)
+            if len(items) == limit or filled >= limits.PAGE_BYTES_MAX:
                 return Page(items, size, full=True)
     return Page(items, size, full=False)
 
@@ -85,6 +92,10 @@ async def snapshot(session: Session, keys: Sequence[Key]) -> list[Item | None]:
     """What the keys held at one moment."""
 
     async def body(inside: Session) -> list[Item | None]:
-        return [await load(inside, key, ITEMS) for key in keys]
+        items = []
+        for key in keys:
+            item = await load(inside, key, ITEMS)
+            items.append(item)
+        return items
 
     return await atomically(session, sorted(keys), body)

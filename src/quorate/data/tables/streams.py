@@ -71,6 +71,10 @@ def _page_key(head: Key, number: int) -> Key:
     return head[0], b"%b.%d" % (head[1], number)
 
 
+async def _load_page(session: Session, head: Key, number: int) -> _Page | None:
+    return decoded(await session.get(_page_key(head, number)), _PAGES)
+
+
 def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, expired: bool) -> Record:
     assert table.stream is not None and old != new, "only changes of a table with a stream are recorded"
     event, view = "INSERT" if old is None else "REMOVE" if new is None else "MODIFY", table.stream.view
@@ -110,7 +114,7 @@ async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
     found, low = await load(session, head, _PAGES) or _Page(), 0
     while low < found.number:
         middle = (low + found.number) // 2
-        page = await load(session, _page_key(head, middle), _PAGES)
+        page = await _load_page(session, head, middle)
         if page is None or page.last_ms < at_ms:
             low = middle + 1
         else:
@@ -124,7 +128,7 @@ async def read(session: Session, head: Key, position: int, limit: int) -> tuple[
     found: list[tuple[int, Record]] = []
     size = 0
     for number in range(position // PAGE_POSITIONS, latest.number + 1):
-        page = latest if number == latest.number else await load(session, _page_key(head, number), _PAGES)
+        page = latest if number == latest.number else await _load_page(session, head, number)
         if page is None:
             raise TableError(
                 "TrimmedDataAccessException",

@@ -59,6 +59,9 @@ class Upkeep:
         table = await self._catalog.read(session, bucket)
         if table is None:
             return False
+        if table.deleting:
+            await self._catalog.drop(session, bucket)
+            return False
         now_ms = session.now_ms()
         counts_now = now_ms - (table.counted_ms or table.created_ms) >= limits.COUNT_INTERVAL_MS
         counts = await self._sweep(session, table, counts_now) if counts_now or table.ttl_attribute else {}

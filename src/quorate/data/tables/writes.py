@@ -88,7 +88,8 @@ def _reason(error: TableError | None) -> dict[str, Any]:
 
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
     """Without `needs_old`, the result may lack the old item. Raises `TableError`."""
-    if write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None and write.table.stream is None:
+    is_blind = write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None
+    if is_blind and write.table.stream is None and catalog.is_current(session, write.table):
         new = write.item if write.kind == PUT else None
         await store(session, write.key, new)
         return Written(None, new)
@@ -139,7 +140,7 @@ class _Transaction:
         assert inside.workspace is not None, "this is a transaction"
         if inside.workspace.lacks(self._keys):
             return None  # The runner reads them, and runs this again.
-        if not all(self._catalog.knows_stream(inside, write.table) for write in self._writes):
+        if not all(self._catalog.is_current(inside, write.table) for write in self._writes):
             raise _OldDescription
         trusted = inside.fork()
         trusted.account = EVERYTHING  # No user needs a right to the tokens.

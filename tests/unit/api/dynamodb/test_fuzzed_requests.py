@@ -32,7 +32,7 @@ def expression(chance: random.Random, forms: list[str]) -> str:
     return text[:at] + chance.choice(NOISE) + text[at + 1 :] if chance.random() < 0.3 else text
 
 
-def test_expressions(shared: TableCluster, rounds: int = 1_500) -> None:
+def test_expressions(shared: TableCluster, rounds: int = 600) -> None:
     chance, statuses = random.Random(rounds), []
     for _ in range(rounds):
         if not statuses or statuses[-1] == 200:

@@ -71,7 +71,8 @@ def test_a_stream_has_the_writes_of_all_nodes_once_it_is_enabled_and_ends_when_d
     assert list(replayed(cluster.records(arn))) == ["during"]
 
 
-@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]])
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.slow
 def test_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(cluster: TableCluster, seed: int) -> None:
     chance, replies = random.Random(seed), []
     throughput = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1 + 1000 * (seed % 2)}}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,6 +11,39 @@ from quorate.core.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+
+
+def test_a_table_that_is_created_again_is_empty_and_has_its_new_schema_at_every_node(cluster: TableCluster) -> None:
+    cluster.create()
+    for node in (1, 2, 3):
+        cluster.ask("PutItem", node, Item=item(pk=str(node)))
+    cluster.ask("DeleteTable")
+    with pytest.raises(Refused, match="ResourceNotFound"):
+        cluster.ask("PutItem", 2, Item=item(pk="a"))
+    assert cluster.ask("ListTables", 2)["TableNames"] == []
+    cluster.create({"pk": "N"})
+    cluster.ask("PutItem", 3, Item=item(pk=1))
+    assert cluster.items() == [item(pk=1)]
+    cluster.ask("DeleteTable", 2)
+    cluster.create()
+    assert cluster.items() == []
+
+
+def test_a_batch_that_waits_while_its_table_is_deleted_leaves_nothing_in_the_next(cluster: TableCluster) -> None:
+    cluster.create()
+    cluster.ask("PutItem", 2, Item=item(pk="cached"))
+    database, resumes = cluster.parts(2)[0], []
+    puts = [{"PutRequest": {"Item": item(pk=key)}} for key in "ab"]
+    database.scheduler = SimpleNamespace(call_soon=resumes.append)
+    replies = cluster.send("BatchWriteItem", {"RequestItems": {TABLE: puts}}, node=2)
+    resumes.pop()()  # The first item has been checked.
+    database.scheduler = cluster.ports[2]
+    cluster.ask("DeleteTable")
+    cluster.create()
+    resumes.pop()()
+    cluster.until(lambda: replies)
+    assert replies[0].document["UnprocessedItems"] == {TABLE: puts[:1]}
+    assert cluster.items() == [item(pk="b")]
 
 
 def test_tables_are_created_at_the_same_time_and_each_only_once(cluster: TableCluster) -> None:
@@ -41,6 +75,8 @@ def test_tags_and_protection_are_kept(cluster: TableCluster) -> None:
     cluster.ask("TagResource", 2, ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
     cluster.ask("UntagResource", 3, ResourceArn=arn, TagKeys=["a"])
     assert cluster.ask("ListTagsOfResource", ResourceArn=arn)["Tags"] == [{"Key": "b", "Value": "2"}]
+    with pytest.raises(Refused, match="protected"):
+        cluster.ask("DeleteTable", TableName=arn)
 
 
 @pytest.mark.parametrize(
@@ -82,6 +118,7 @@ def test_the_rights_to_a_tables_bucket_apply_to_the_table(cluster: TableCluster)
     )
     for operation, request in [
         ("PutItem", {"Item": item(pk="a")}),
+        ("DeleteTable", {}),
         ("CreateTable", definition(TableName="other")),
         ("TransactWriteItems", {"TransactItems": [put, {"Delete": check}]}),
         *[("Scan", {"TableName": name}) for name in ("secret", "absent")],

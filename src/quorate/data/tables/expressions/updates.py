@@ -42,7 +42,7 @@ def updated(item: Item, actions: Sequence[Action]) -> Item:
     after = dict(item)
     for parts, value in sorted(assigned, key=lambda pair: pair[0]):
         container = _own_container(after, parts)
-        if isinstance(container, list) and parts[-1] >= len(container):
+        if isinstance(parts[-1], int) and parts[-1] >= len(container):
             container.append(value)
         else:
             container[parts[-1]] = value
