@@ -1,0 +1,1 @@
+"""Software that expects DynamoDB, and other implementations of its API."""

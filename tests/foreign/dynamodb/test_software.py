@@ -1,0 +1,121 @@
+"""Software that expects DynamoDB works unchanged, and seeded requests get the replies that dynalite or moto give."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.conftest import Cluster, free_base_port
+from tests.foreign.dynamodb.seeded import DEFINITION, ITEMS, SUBJECT, requests, send
+from tests.foreign.installing import installed
+from tests.unit.table_cluster import TABLE
+
+pytestmark = [pytest.mark.integration, pytest.mark.foreign]
+
+HERE = Path(__file__).parent
+PYTHON_PACKAGES = "pynamodb==6.1.0 moto[dynamodb]==5.2.7 flask==3.1.3 flask-cors==6.0.5"
+NODE_PACKAGES = "dynalite@4.0.0 electrodb@3.9.3 @aws-sdk/client-dynamodb@3"
+ENVIRONMENT = {
+    **os.environ,
+    **dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "any"),
+    **dict.fromkeys(("AWS_REGION", "AWS_DEFAULT_REGION"), "us-east-1"),
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
+STRICTER = re.compile(
+    "when choosing to get|ALL_PROJECTED_ATTRIBUTES can be used only|ConditionalOperator cannot be used"
+    "|is not valid for .* AttributeValue type|operator or function: ([<>]=?|BETWEEN), operand type"
+    "|ReturnValues can only be|List index is not within"
+)
+"""Refusals that follow AWS's documentation, where both others may accept the request."""
+
+
+def program(name: str) -> list[Any]:
+    if name.endswith(".mjs"):
+        return ["node", shutil.copy(HERE / name, installed(NODE_PACKAGES, for_node=True))]
+    python = installed(PYTHON_PACKAGES, for_node=False) / "bin" / "python"
+    return [python, "-I", *([HERE / name] if name.endswith(".py") else ["-m", name])]
+
+
+@pytest.mark.parametrize("name", ["pynamo.py", "electro.mjs"])
+def test_a_program_works(shared_cluster: Cluster, name: str) -> None:
+    endpoint = f"http://{shared_cluster.members[0].http_address}"
+    subprocess.run([*program(name), endpoint], env=ENVIRONMENT, timeout=120, check=True)
+
+
+@contextmanager
+def serving(*command: Any) -> Iterator[None]:
+    with subprocess.Popen(list(map(str, command)), env=ENVIRONMENT, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def fill(port: int) -> None:
+    """Wait for the server, and give it the table."""
+    for _ in range(600):
+        with suppress(ConnectionError):
+            send(port, "CreateTable", DEFINITION)
+            if all(send(port, "PutItem", {"TableName": TABLE, "Item": one})[0] == 200 for one in [*ITEMS, SUBJECT]):
+                return
+        time.sleep(0.1)
+    raise AssertionError(f"the server on port {port} takes no items")
+
+
+def outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
+    """The reply or the kind of error, and the error's message."""
+    try:
+        status, reply = send(port, operation, request)
+    except ConnectionError:
+        fill(port)
+        return None, ""
+    if status != 200:
+        kind = reply.get("__type", "").rpartition("#")[2]
+        return kind.replace("Serialization", "Validation"), reply.get("message", "")
+    if operation == "UpdateItem":
+        send(port, "PutItem", {"TableName": TABLE, "Item": SUBJECT})
+    return {name: member for name, member in reply.items() if member != {}}, ""
+
+
+def is_documented(request: Any, reply: Any) -> bool:
+    """True where AWS's documentation differs from both others."""
+    if not isinstance(reply, dict) or "NOT NOT" in str(request):
+        return "NOT NOT" in str(request)
+    fetches = request.get("IndexName") == "local" and (
+        "l" in str(request.get("ProjectionExpression", "")) or "FilterExpression" in request or "Select" in request
+    )
+    bills_nothing = reply.get("ScannedCount") == 0 and "ConsumedCapacity" in reply
+    shifts_list = request.get("ReturnValues") == "UPDATED_NEW" and "l[" in request.get("UpdateExpression", "")
+    return fetches or bills_nothing or shifts_list
+
+
+def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any]:
+    """Requests that make dynalite fail are left out."""
+    found = []
+    for port in (ours, *others):
+        fill(port)
+    for operation, request in requests(seed, count):
+        reply, message = outcome(ours, operation, request)
+        first = outcome(others[0], operation, request)[0]
+        if reply == first or first is None or STRICTER.search(message) or is_documented(request, reply):
+            continue
+        if reply != outcome(others[1], operation, request)[0]:
+            found.append((operation, request, reply, message))
+    return found
+
+
+def test_each_reply_is_that_of_dynalite_or_of_moto(shared_cluster: Cluster) -> None:
+    ours, base = int(shared_cluster.members[0].http_address.rpartition(":")[2]), free_base_port()
+    with ExitStack() as stack:
+        stack.enter_context(serving(*program("dynalite.mjs"), base + 1))
+        stack.enter_context(serving(*program("moto.server"), "-H", "127.0.0.1", "-p", base + 2))
+        assert differences(ours, [base + 1, base + 2], seed=1, count=3_000) == []
