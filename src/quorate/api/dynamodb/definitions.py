@@ -15,6 +15,8 @@ from quorate.core.tables.errors import TableError, invalid, invalid_parameter, n
 from quorate.core.tables.table import Attribute, Index, KeySchema, Stream, Table
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
+ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
+"""Among the settings of a table whose billing mode was changed."""
 THROUGHPUT: Final = "ProvisionedThroughput"
 UNSUPPORTED: Final = (
     "ResourcePolicy",
@@ -85,6 +87,9 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
         and settings == table.settings
     ):
         raise invalid(_unchanged("table", request[THROUGHPUT]))
+    if settings["BillingMode"] != table.settings["BillingMode"]:
+        before_ms = settings.get(ON_DEMAND_SINCE, table.created_ms)
+        settings[ON_DEMAND_SINCE] = now_ms if settings["BillingMode"] == ON_DEMAND else before_ms
     table = replace(table, settings=settings, protected=request.get("DeletionProtectionEnabled", table.protected))
     _check_index_updates(updates)
     for update in updates:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from quorate.api.dynamodb.call import Call, Document
-from quorate.api.dynamodb.definitions import ON_DEMAND, THROUGHPUT, attribute_types
+from quorate.api.dynamodb.definitions import ON_DEMAND, ON_DEMAND_SINCE, THROUGHPUT, attribute_types
 from quorate.core.tables.table import Index, KeySchema, Stream, Table
 
 _ON_DEMAND_WARMTH = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
@@ -45,11 +45,9 @@ def describe(call: Call, table: Table, status: str = "") -> Document:
         "DeletionProtectionEnabled": table.protected,
         **_throughput(table.settings),
     }
-    if table.settings["BillingMode"] == ON_DEMAND:
-        found["BillingModeSummary"] = {
-            "BillingMode": ON_DEMAND,
-            "LastUpdateToPayPerRequestDateTime": table.created_ms / 1000,
-        }
+    if (mode := table.settings["BillingMode"]) == ON_DEMAND or ON_DEMAND_SINCE in table.settings:
+        since_s = table.settings.get(ON_DEMAND_SINCE, table.created_ms) / 1000
+        found["BillingModeSummary"] = {"BillingMode": mode, "LastUpdateToPayPerRequestDateTime": since_s}
     if "TableClass" in table.settings:
         found["TableClassSummary"] = {"TableClass": table.settings["TableClass"]}
     for index in table.indexes:

@@ -49,7 +49,8 @@ async def checked_write(call: Call, kind: int, request: Document) -> Write:
         if (name := action.path.parts[0]) in item:
             raise invalid_parameter(f"Cannot update attribute {name}. This attribute is part of the key")
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
-    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item)
+    only_deletes = {update.get("Action") for update in request.get("AttributeUpdates", {}).values()} == {"DELETE"}
+    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates=not only_deletes)
 
 
 async def write_item(kind: int, call: Call, request: Document) -> Document:

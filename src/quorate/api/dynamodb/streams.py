@@ -19,7 +19,7 @@ _ITERATOR: Final = re.compile(r"([^|]+)\|([0-9]{1,2})\|([0-9]{1,20})\|([0-9]{1,1
 _FIRST_NUMBER: Final = 10**20
 """The sequence number of position 0. Sequence numbers have at least 21 digits."""
 _LISTED_MAX: Final = 100
-_CLOSING_MS: Final = 60_000
+_CLOSING_MS: Final = 15_000
 """How long the shards of a disabled stream stay open, for transactions that began before."""
 _EXPIRY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
 
@@ -74,7 +74,7 @@ async def describe_stream(call: Call, request: Document) -> Document:
         if _is_closed(call, stream):
             numbers["EndingSequenceNumber"] = str(_FIRST_NUMBER + await streams.end_of(call.session, head))
         shards.append({"ShardId": shard_id, "SequenceNumberRange": numbers})
-    is_settled = stream != table.streams[-1] or call.session.now_ms() >= table.settles_ms
+    is_settled = _is_closed(call, stream) if stream.disabled_ms else call.session.now_ms() >= table.settles_ms
     description = {
         "StreamArn": request["StreamArn"],
         "StreamLabel": stream_label(stream),

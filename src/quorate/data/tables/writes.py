@@ -44,6 +44,8 @@ class Write(NamedTuple):
     actions: Sequence[Action] = ()
     reports_item: bool = False
     """If the condition fails."""
+    creates: bool = True
+    """An update creates an item that is absent."""
 
     @property
     def key(self) -> Key:
@@ -189,6 +191,8 @@ def _after(write: Write, old: Item | None) -> Item | None:
         raise TableError(CONDITION_FAILED, "The conditional request failed", **fields)
     if write.kind != UPDATE:
         return write.item if write.kind == PUT else old if write.kind == CHECK else None
+    if old is None and not write.creates:
+        return None
     new = updated(old or write.item, write.actions)
     if item_size(new) > limits.ITEM_BYTES_MAX:
         raise invalid(TOO_LARGE)

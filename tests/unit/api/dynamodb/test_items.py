@@ -107,6 +107,14 @@ def test_the_legacy_parameters_work(table: TableCluster) -> None:
     assert stored(table, AttributesToGet=["l", "a.b", "s"]) == {"l": value([1, 2, 3, 4]), "a.b": value(1)}
 
 
+def test_only_a_legacy_update_that_deletes_leaves_an_item_absent(table: TableCluster) -> None:
+    table.ask("DeleteItem", Key=KEY)
+    table.ask("UpdateItem", Key=KEY, AttributeUpdates={"s": {"Action": "DELETE"}})
+    assert stored(table) is None
+    table.ask("UpdateItem", Key=KEY, UpdateExpression="REMOVE s")
+    assert stored(table) == KEY
+
+
 def test_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
     def units(operation: str, **request: Any) -> float:
         return shared.ask(operation, ReturnConsumedCapacity="TOTAL", **request)["ConsumedCapacity"]["CapacityUnits"]

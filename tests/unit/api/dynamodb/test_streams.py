@@ -69,6 +69,11 @@ def test_a_stream_has_the_writes_of_all_nodes_once_it_is_enabled_and_ends_when_d
     cluster.world.run(2_000)
     cluster.ask("PutItem", 2, Item=item(pk="after"))
     assert list(replayed(cluster.records(arn))) == ["during"]
+    cluster.wait(hours=1)
+    closed = cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]
+    assert closed["StreamStatus"] == "DISABLED"
+    place = {"StreamArn": arn, "ShardId": closed["Shards"][0]["ShardId"], "ShardIteratorType": "LATEST"}
+    assert cluster.ask("GetRecords", **cluster.ask("GetShardIterator", **place)) == {"Records": []}
 
 
 @pytest.mark.parametrize("seed", [1, 2])

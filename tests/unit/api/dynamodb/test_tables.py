@@ -70,6 +70,18 @@ def test_an_added_index_holds_the_older_items_that_fit_it(cluster: TableCluster)
     cluster.ask("PutItem", Item=item(pk="d", g="text"))
 
 
+def test_the_billing_mode_changes_together_with_the_throughput(cluster: TableCluster) -> None:
+    cluster.create()
+    with pytest.raises(Refused, match="must be specified"):
+        cluster.ask("UpdateTable", BillingMode="PROVISIONED")
+    units = {"ProvisionedThroughput": {"ReadCapacityUnits": 2, "WriteCapacityUnits": 3}}
+    for mode, more, expected in (("PROVISIONED", units, 3), ("PAY_PER_REQUEST", {}, 0)):
+        cluster.ask("UpdateTable", BillingMode=mode, **more)
+        table = cluster.ask("DescribeTable", 2)["Table"]
+        assert table["BillingModeSummary"]["BillingMode"] == mode
+        assert table["ProvisionedThroughput"]["WriteCapacityUnits"] == expected
+
+
 def test_tags_and_protection_are_kept(cluster: TableCluster) -> None:
     arn = cluster.create(Tags=[{"Key": "a", "Value": "1"}], DeletionProtectionEnabled=True)["TableArn"]
     cluster.ask("TagResource", 2, ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
