@@ -1,66 +1,154 @@
-"""What one change of a hash, set or sorted set costs, by the number of its members.
+"""What commands cost in a large collection and in a small one, and what they do to other keys.
 
-    python benchmarks/collection_sizes.py [--changes 60]
+    python benchmarks/collection_sizes.py [--members 1000000] [--jobs 500000] [--seconds 2]
 
-Three nodes (rocksdb). The changes are made one at a time, each to another member. Prints the medians in milliseconds.
+Three nodes (rocksdb), one command at a time, each on a random member. Small and large take turns. It prints the median
+latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large collections
+change, then a push and a pop of a 1 KB job in an empty queue and in a long one.
 """
 
 from __future__ import annotations
 
 import argparse
+import random
 import statistics
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 from time import perf_counter
 
-from local_nodes import running, say
+from local_nodes import Nodes, cpu_s, running, say
+from redis import Redis, ResponseError
 
-import quorate
-
-SIZES = (10, 1_000, 10_000, 50_000)
-MEMBERS_PER_WRITE = 2_000
-
-
-def median_ms(change: Callable[[str], object], members: list[str]) -> float:
-    times_s = []
-    for member in members:
-        began_s = perf_counter()
-        change(member)
-        times_s.append(perf_counter() - began_s)
-    return statistics.median(times_s) * 1000
+SMALL = 100
+MEMBERS_PER_WRITE = 1_000
+ROUNDS = 3
+JOB = bytes(1_000)
+Step = Callable[[Redis, str, str], object]
+COMMANDS: dict[str, tuple[str, Step]] = {
+    "HSET": ("hash", lambda redis, key, member: redis.hset(key, member, str(random.random()))),
+    "HGET": ("hash", lambda redis, key, member: redis.hget(key, member)),
+    "ZADD": ("zset", lambda redis, key, member: redis.zadd(key, {member: random.random()})),
+    "ZRANK": ("zset", lambda redis, key, member: redis.zrank(key, member)),
+}
 
 
-def measure(bucket: quorate.Bucket, size: int, changes: int) -> str:
-    """Fill a collection of each type, and change it."""
-    map_, set_, sorted_set = bucket.map(f"map{size}"), bucket.set(f"set{size}"), bucket.sorted_set(f"z{size}")
-    members = [f"member-{number:06}" for number in range(size)]
-    for begin in range(0, size, MEMBERS_PER_WRITE):
-        part = members[begin : begin + MEMBERS_PER_WRITE]
-        map_.update(dict.fromkeys(part, "value"))
-        set_.add(*part)
-        sorted_set.update(dict.fromkeys(part, 1))
-    changed = [members[number * size // changes] for number in range(changes)]
-    found = {
-        "HSET": median_ms(lambda member: map_.put(member, "new"), changed),
-        "SADD": median_ms(set_.add, [f"{member}-{number}" for number, member in enumerate(changed)]),
-        "ZINCRBY": median_ms(sorted_set.increment, changed),
-    }
-    return f"{size:>6} members" + "".join(f"  {name} {time_ms:5.1f} ms" for name, time_ms in found.items())
+def connect(address: str) -> Redis:
+    return Redis.from_url(f"redis://{address}")
+
+
+def member(number: int) -> str:
+    return f"member-{number:07}"
+
+
+def fill(size: int, count: Callable[[], object], add: Callable[[range], object]) -> None:
+    """A write may time out on a busy machine, so each one continues from what is there."""
+    failures = 0
+    while True:
+        try:
+            begin = count()
+            assert isinstance(begin, int)
+            if begin >= size:
+                return
+            add(range(begin, min(size, begin + MEMBERS_PER_WRITE)))
+        except ResponseError:
+            failures += 1
+            if failures > 100:
+                raise
+
+
+def fill_both(redis: Redis, bucket: str, size: int) -> None:
+    hash_, zset = f"{bucket}:hash{size}", f"{bucket}:zset{size}"
+    fill(size, partial(redis.hlen, hash_), lambda new: redis.hset(hash_, mapping={member(at): "value" for at in new}))
+    fill(size, partial(redis.zcard, zset), lambda new: redis.zadd(zset, {member(at): at / size for at in new}))
+
+
+def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
+    found, ends_s = [], perf_counter() + seconds
+    while (began_s := perf_counter()) < ends_s:
+        step()
+        found.append(1000 * (perf_counter() - began_s))
+    return found
+
+
+def compare(nodes: Nodes, name: str, steps: list[Callable[[], object]], seconds: float) -> None:
+    """`steps`: on the small collection, and on the large one."""
+    times: list[list[float]] = [[], []]
+    used_s = [0.0, 0.0]
+    for _ in range(ROUNDS):
+        for side, step in enumerate(steps):
+            before_s = sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3))
+            times[side] += times_ms(step, seconds / ROUNDS)
+            used_s[side] += sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3)) - before_s
+    latency = [statistics.median(side) for side in times]
+    processor = [1000 * used / len(side) for used, side in zip(used_s, times, strict=True)]
+    shown = [f"{small:5.2f} -> {large:5.2f} ms ({large / small:.1f}x)" for small, large in (latency, processor)]
+    say(f"{name:<22} latency {shown[0]}   processor {shown[1]}")
+
+
+def on_random_member(redis: Redis, step: Step, key: str, size: int) -> None:
+    step(redis, f"{key}{size}", member(random.randrange(size)))
+
+
+def change_large(address: str, size: int, seconds: float) -> None:
+    redis = connect(address)
+
+    def change() -> None:
+        kind, step = COMMANDS[random.choice(("HSET", "ZADD"))]
+        on_random_member(redis, step, f"{random.choice(('siblings', 'none'))}:{kind}", size)
+
+    times_ms(change, seconds)
+
+
+def other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
+    with ProcessPoolExecutor(1) as pool:
+        for busy_size in (SMALL, size):
+            busy = pool.submit(change_large, nodes.address(), busy_size, seconds)
+            times = sorted(times_ms(lambda: redis.get(f"other:{random.randrange(1_000)}"), seconds))
+            busy.result()
+            say(f"GET of other keys beside changes at {busy_size:,}: p99 {times[len(times) * 99 // 100]:.1f} ms")
+
+
+def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float) -> None:
+    fill(jobs, partial(redis.llen, "none:long"), lambda new: redis.lpush("none:long", *[JOB] * len(new)))
+
+    def turn(key: str) -> None:
+        redis.lpush(key, JOB)
+        redis.rpop(key)
+
+    compare(nodes, f"queue, 0 -> {jobs:,}", [partial(turn, "none:empty"), partial(turn, "none:long")], seconds)
+    for number in (1, 2, 3):
+        status = Path(f"/proc/{nodes.pid(number)}/status")
+        peak = (
+            [line.split()[1] for line in status.read_text().splitlines() if "VmHWM" in line] if status.exists() else []
+        )
+        say(f"node {number}: at most {int(peak[0]) // 1024} MiB of memory" if peak else "")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--changes", type=int, default=60)
+    parser.add_argument("--members", type=int, default=1_000_000)
+    parser.add_argument("--jobs", type=int, default=500_000)
+    parser.add_argument("--seconds", type=float, default=2.0, help="for each command and size")
     options = parser.parse_args()
+    sizes = (SMALL, options.members)
     with (
         tempfile.TemporaryDirectory(prefix="quorate-collections-") as folder,
         running(Path(folder) / "data", 3, "rocksdb") as nodes,
-        quorate.connect(nodes.address(), timeout_ms=10_000) as db,
+        connect(nodes.address()) as redis,
     ):
-        measure(db.bucket("warm-up"), 100, 10 * options.changes)
-        for size in SIZES:
-            say(measure(db.bucket("sizes"), size, options.changes))
+        say(f"{SMALL} -> {options.members:,} members")
+        for conflicts in ("siblings", "none"):
+            redis.execute_command("KV.BUCKET", conflicts, f"conflicts={conflicts}")
+            for size in sizes:
+                fill_both(redis, conflicts, size)
+            for name, (kind, step) in COMMANDS.items():
+                steps = [partial(on_random_member, redis, step, f"{conflicts}:{kind}", size) for size in sizes]
+                compare(nodes, f"{name}, {conflicts}", list(steps), options.seconds)
+        other_keys(nodes, redis, options.members, 5 * options.seconds)
+        queue(nodes, redis, options.jobs, options.seconds)
 
 
 if __name__ == "__main__":

@@ -41,8 +41,11 @@ _DATA: Final = (
     ("Context", _size(limits.CONTEXT_TOKEN_BYTES_MAX), ""),
     ("Siblings of a key", f"{limits.SIBLINGS_MAX}, and {_size(limits.RECORD_BYTES_MAX)} together",
      "Limits clients' writes only. Replicas always merge."),
-    ("Hash, list, set or sorted set", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",
-     "Limits clients' writes only."),
+    ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
+     "Limits clients' writes only. At feature level 1, a collection has the limit of one write."),
+    ("One write of a collection", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",
+     "Also limits `COPY`, `RENAME`, and reading a collection as one value."),
+    ("One read of a collection", _size(limits.COLLECTION_READ_BYTES_MAX), "Scan it, or read a range."),
     ("Field name or member", _size(limits.CELL_NAME_BYTES_MAX), ""),
     ("Lifetime", _time(buckets.TTL_S_MAX * 1000), ""),
 )  # fmt: skip

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from quorate.core import steps
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.limits import COLLECTION_READ_BYTES_MAX
+from quorate.core.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.core.pages.layout import paged_in, roots_of
-from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.core.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.core.pages.page_set import PagesMissing
 from quorate.core.record_types import Cell
 from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
@@ -76,8 +76,17 @@ async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
     return replace(found, collection=replace(collection, cells=tuple(cells), marks=()) if cells else None)
 
 
+async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResult:
+    """As `whole`, for a collection that is treated as one value. That must fit into one write."""
+    if found.collection is not None and found.collection.is_paged:
+        paged = paged_in(found.collection.cells[0])
+        if paged.count > CELLS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
+            raise CallerError(TOO_LARGE_FOR_ONE_VALUE)
+    return await whole(session, key, found)
+
+
 async def get_whole(session: Session, key: Key) -> GetResult:
-    return await whole(session, key, await session.get(key))
+    return await as_one_value(session, key, await session.get(key))
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
@@ -88,11 +97,11 @@ async def put(session: Session, request: PutRequest) -> PutResult:
 async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
     if result.done or result.before is None:
         return result
-    return replace(result, before=await whole(session, key, result.before))
+    return replace(result, before=await as_one_value(session, key, result.before))
 
 
 async def with_whole_values(session: Session, bucket: bytes, page: KeysPage) -> KeysPage:
     if sum(map(size_in_pages, page.results)) > COLLECTION_READ_BYTES_MAX:
         raise CallerError(f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; ask for fewer, or no values")
     pairs = zip(page.keys, page.results, strict=False)
-    return replace(page, results=[await whole(session, (bucket, key), found) for key, found in pairs])
+    return replace(page, results=[await as_one_value(session, (bucket, key), found) for key, found in pairs])

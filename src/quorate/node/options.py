@@ -16,7 +16,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     clients_held_bytes_max: int = limits.CLIENTS_HELD_BYTES_MAX
     whole_record_bytes_max: int = 512
     """Of a larger record, replicas get only what has changed."""
-    page_fanout: int = 0
+    page_fanout: int = limits.PAGE_FANOUT
     """The average number of rows in a page of a large collection; 0: collections are not paged."""
     record_cache_bytes: int = 64 * limits.MIB
     disk_free_fraction_min: float = 0.02

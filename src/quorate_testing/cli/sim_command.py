@@ -77,7 +77,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.command("sim", epilog="Example: quorate sim --seed 1 --runs 300 --jobs 2")
 @click.option(
     "--workload",
-    type=click.Choice(["storage", "mixed", "transactions"]),
+    type=click.Choice(["storage", "mixed", "transactions", "buckets"]),
     default="storage",
     show_default=True,
     help="storage: puts and gets under every fault. mixed: all types and features on the same keys. "
@@ -85,6 +85,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 )
 @click.option("--features", callback=_features, metavar="A,B,…", help="Of `mixed`. By default each seed chooses.")
 @click.option("--level", type=click.IntRange(1, FEATURE_LEVEL_MAX), help="Feature level. By default the highest.")
+@click.option("--small-pages", is_flag=True, help="Page nearly all collections, with about two members a page.")
 @click.option("--seed", type=click.IntRange(0), help="First seed; drawn at random if left out.")
 @click.option("--runs", type=click.IntRange(1, RUNS_MAX), default=1, show_default=True, help="How many seeds.")
 @click.option("--seconds", type=click.FloatRange(1, 86_400), default=60.0, show_default=True, help="Virtual, per run.")

@@ -22,6 +22,7 @@ from quorate.core.keyspace import split_storage_key
 from quorate.core.record import Record
 from quorate.core.store import Failure, GetRequest, GetResult, KeysRequest, PutRequest, PutResult
 from quorate_testing.sim.history import History, Violation
+from quorate_testing.sim.pages import with_all_cells
 from quorate_testing.sim.random_streams import SeededRng
 
 if TYPE_CHECKING:
@@ -158,7 +159,7 @@ class CellClient:
         region = workload.served_by(attempt.node, key) if attempt is not None else ""
         if isinstance(request, GetRequest):
             if isinstance(result, GetResult):
-                seen = shown(request.key, result)
+                seen = shown(request.key, with_all_cells(workload.cluster.written_pages(), result))
                 workload.cells.reads.append(CellReadEntry(key, invoked_us, now_us, *seen, region=region))
             workload.count("cells read" if isinstance(result, GetResult) else "cells not read")
             self.think()

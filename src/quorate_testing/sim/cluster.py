@@ -14,6 +14,7 @@ from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.membership.ring_ledger import Memory
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Space
 from quorate.core.record import Context, VersionVector, decode_record
 from quorate.core.ring.metadata import ClusterMetadata, to_value
@@ -30,6 +31,7 @@ from quorate_testing.sim.layout import Layout, make_ring
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.network import Network
 from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.pages import written_pages
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.rings import Rings
 from quorate_testing.sim.trace import Trace
@@ -431,6 +433,12 @@ class Cluster:
         return max(machine.clock.wall_ms() for machine in self.machines.values())
 
     # What lies where.
+
+    def written_pages(self) -> PageSet:
+        return written_pages(
+            [machine.disk for machine in self.machines.values()],
+            [machine.node for machine in self.machines.values() if machine.node is not None],
+        )
 
     def locate(self, bucket: bytes, key: bytes) -> bytes:
         """The storage key of a key."""

@@ -29,6 +29,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 
 from quorate.core.errors import DamagedBlock, StorageError
+from quorate.core.pages.page_set import ID_BYTES, PAGES
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
@@ -95,6 +96,8 @@ class Disk:
         """How often somebody has filled it."""
         self.detached = False
         """Its volume is gone from under the process, which can write to the files that it has open all the same."""
+        self.written_pages: dict[bytes, bytes] = {}
+        """Id → every page that was ever written here (`sim.pages`)."""
         self.wipe()
 
     def wipe(self) -> None:
@@ -287,6 +290,11 @@ class Disk:
             values[key] = value
 
 
+def _kept_in(space: Space, key: bytes) -> Space:
+    """Pages lie apart from the records, so that checks and faults can treat every pair of `Space.DATA` as a record."""
+    return Space.META if space == Space.DATA and key.startswith(PAGES) else space
+
+
 class SimEngine:
     """The `Engine` port on a `Disk`, for one incarnation of a process."""
 
@@ -303,6 +311,7 @@ class SimEngine:
         return self._report
 
     def get(self, space: Space, key: bytes) -> bytes | None:
+        space = _kept_in(space, key)
         self._check_read()
         block = self._disk.bad_block
         if block is not None and space == block.space and key in block.keys and key not in block.shadowed:
@@ -313,6 +322,7 @@ class SimEngine:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        space = _kept_in(space, start)
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]
         found = keys[bisect_left(keys, start) : bisect_left(keys, end)] if start < end else []
@@ -332,6 +342,11 @@ class SimEngine:
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
+        if any(key.startswith(PAGES) for _, key, _ in batch):
+            self._disk.written_pages.update(
+                {key[-ID_BYTES:]: page for _, key, page in batch if page and key.startswith(PAGES)}
+            )
+            batch = [(_kept_in(space, key), key, value) for space, key, value in batch]
         try:
             self._disk.attempt(batch)
         except StorageError as error:

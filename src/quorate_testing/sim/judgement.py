@@ -9,6 +9,7 @@ from __future__ import annotations
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
+from quorate.core.pages.layout import unpaged
 from quorate.core.ports import Space
 from quorate.core.record import Record
 from quorate_testing.sim import checkers
@@ -140,7 +141,11 @@ class Judge:
         for number in self._cluster.awaited():
             self.check_trees(self._cluster.machines[number], "in the end")
         self._judge_history(writes, finals)
-        counted = {key: finals[key] for key in [self._cluster.locate(*name) for name in self._workload.cell_names]}
+        pages = self._cluster.written_pages()
+        counted = {
+            key: unpaged(pages, finals[key])
+            for key in [self._cluster.locate(*name) for name in self._workload.cell_names]
+        }
         strict = BUCKET_CELLS in self._choices.strict_buckets
         self.violations += check_cells(self._workload.cells, counted, strict, self._workload.history)
         found, verdicts = check_registers(self._workload.registers)

@@ -50,6 +50,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     """Of the mixed workload; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
+    small_pages: bool = False
+    """Collections get pages of about two cells (`pages.py`)."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

@@ -41,13 +41,15 @@ def replay_command(seed: int, options: SimOptions) -> str:
         if value != getattr(defaults, name):
             option = name.replace("_", "-")
             words.append(f"--{option} {value:.12g}" if isinstance(value, float) else f"--{option} {value}")
+    if options.small_pages:
+        words.append("--small-pages")
     if options.features:
         words.append(f"--features '{','.join(options.features)}'")
     if options.faults != defaults.faults:
         words.append(f"--faults '{','.join(options.faults) or 'none'}'")
     if options.skipped:
         words.append(f"--skip {ranges_of(options.skipped)}")
-    assert {*_DIRECT, "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), (
+    assert {*_DIRECT, "small_pages", "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), (
         "an option that it does not tell"
     )
     return " ".join(words)

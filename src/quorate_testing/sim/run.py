@@ -35,6 +35,7 @@ from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.pages import paging
 from quorate_testing.sim.placement_check import check_copies, check_placement
 from quorate_testing.sim.quorums import check_quorums
 from quorate_testing.sim.random_streams import Streams
@@ -125,7 +126,7 @@ class Simulation:
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=choices.options_of_nodes,
+            options=paging(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
             table=choices.table,
             level=options.level,

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import time
 from math import ceil
+from typing import Any
 
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import Command, option
+from quorate.client.wire.protocol import Command, Safety, encode, option
 from quorate.core.buckets import TTL_S_MAX
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import canonical_name, slot_of_name
+from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 
 class ClusterAccess:
@@ -35,6 +39,17 @@ class ClusterAccess:
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
 
+    async def part(self, bucket: bytes, key: bytes, cursor: bytes) -> list[Any]:
+        """See `exporter.ReadPart`."""
+        reply: list[Any] = await self.calls.execute(_command(b"KV.GETPART", bucket, key, list, cursor), bucket, None)
+        return reply
+
+
+def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: bytes) -> Command:
+    """One that is safe to repeat."""
+    name = canonical_name(bucket, key)
+    return Command(verb.decode(), encode(verb, name, *arguments), expects, Safety.READ, slot_of_name(name))
+
 
 class BucketSink:
     """Puts values into a bucket, or its `staged` bucket generation, with operation ids from outside (`importer`)."""
@@ -49,6 +64,12 @@ class BucketSink:
         ttl = value.expires_ms
         if ttl:
             ttl = min(TTL_S_MAX, max(1, ceil(ttl / 1000 - time.time())))
+        if value.members_before:
+            words = [b"%d" % value.members_before, value.content_type.encode(), value.data]
+            words += [] if ttl is None else [b"TTL", b"%d" % ttl]
+            command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
+            await self._calls.execute(self._directed(command), self._bucket, None)
+            return ""
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, ttl, value.content_type, None, False
         )
@@ -59,9 +80,14 @@ class BucketSink:
         return reply.decode("ascii")
 
     async def values(self, key: bytes) -> list[bytes]:
-        """The values that `key` holds. Raises `QuorateError`."""
+        """The values that `key` holds; an empty one stands for a very large collection. Raises `QuorateError`."""
         command = self._directed(commands.get_command(self._bucket, key, None))
-        _, siblings = await self._calls.execute(command, self._bucket, None)
+        try:
+            _, siblings = await self._calls.execute(command, self._bucket, None)
+        except CallerError as error:
+            if TOO_LARGE_FOR_ONE_VALUE not in str(error):
+                raise
+            return [b""]
         return [sibling[0] for sibling in siblings]
 
     def _directed(self, command: Command) -> Command:

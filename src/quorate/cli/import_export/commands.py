@@ -8,6 +8,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -173,7 +174,6 @@ def export_command(
 async def _export(
     name: bytes, out: BinaryIO, node: str, password: str | None, concurrency: int, patience: Patience
 ) -> int:
-    count = 0
     terminal = sys.stderr.isatty() and not sys.stdout.isatty()
 
     def on_page(done: int) -> None:
@@ -181,12 +181,12 @@ async def _export(
             click.echo(f"\r{done} keys", nl=False, err=True)
 
     async with ClusterAccess(node, password, patience.attempt_ms) as access:
-        async for line in Exporter(access.bucket(name), patience, concurrency, on_page).lines():
+        exporter = Exporter(access.bucket(name), patience, concurrency, on_page, partial(access.part, name))
+        async for line in exporter.lines():
             out.write(marked(line))
-            count += 1
     if terminal:
         click.echo("\r", nl=False, err=True)
-    return count
+    return exporter.keys
 
 
 @contextlib.contextmanager

@@ -8,6 +8,9 @@
 digit. Text is text. Other bytes are `value_base64`, and a key that is not text is `key_base64`. A JSON value that
 contains line breaks has both: `value` without them for other programs, and `value_base64` with them.
 
+A very large collection takes several lines, each with some of its members. All but the first have the field
+`members_before`, and add to the key.
+
 A value without `expires` never expires. Exports of format 1 had the same fields but no lifetimes, and their values get
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
 Its own exports have no marker, and `shows_lifetimes` recognises them by what format 1 could not contain. A later format
@@ -17,6 +20,7 @@ has to name itself in the field `export_format` of its first line.
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from typing import Annotated
 
 import msgspec
 
@@ -35,6 +39,8 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     content_type: str
     expires_ms: int | None = None
     """Unix milliseconds; 0: never; None: the bucket's `ttl` applies."""
+    members_before: int = 0
+    """Above 0: it continues a collection, of which earlier lines had this many members."""
 
 
 class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -48,6 +54,7 @@ class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     expires: datetime | None = None
     siblings: list[_Line] = []
     export_format: int | None = None
+    members_before: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
 class _Head(msgspec.Struct):
@@ -116,7 +123,7 @@ def refuse_newer_export(path: object, first_line: bytes) -> None:
 
 def _fields_of(value: Value) -> _Line:
     data = value.data
-    line = _Line(content_type=value.content_type)
+    line = _Line(content_type=value.content_type, members_before=value.members_before)
     if value.expires_ms:
         line.expires = datetime.fromtimestamp(value.expires_ms / 1000, UTC)
     try:
@@ -146,4 +153,4 @@ def _value_of(line: _Line) -> Value:
         if line.content_type != JSON_TYPE:
             data = msgspec.json.decode(data, type=str).encode()
     expires_ms = 0 if line.expires is None else round(line.expires.timestamp() * 1000)
-    return Value(data, line.content_type, expires_ms)
+    return Value(data, line.content_type, expires_ms, line.members_before)

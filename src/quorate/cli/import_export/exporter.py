@@ -7,15 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol
 
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value, write_line
+from quorate.core.errors import CallerError
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
+from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 CONCURRENCY_DEFAULT = 64
+
+ReadPart = Callable[[bytes, bytes], Awaitable[list[Any]]]
+"""The reply to KV.GETPART for a key and a cursor."""
 
 
 class Source(Protocol):
@@ -35,7 +40,11 @@ class Exporter:
         patience: Patience,
         concurrency: int = CONCURRENCY_DEFAULT,
         on_page: Callable[[int], None] = lambda count: None,
+        read_part: ReadPart | None = None,
     ) -> None:
+        self.keys = 0
+        """How many were exported so far."""
+        self._read_part = read_part
         self._source = source
         self._patience = patience
         self._concurrency = concurrency
@@ -43,19 +52,35 @@ class Exporter:
 
     async def lines(self) -> AsyncIterator[bytes]:
         """The lines, each with its newline. Raises `Unavailable` if the cluster stays unavailable."""
-        reading: deque[asyncio.Task[bytes]] = deque()
+        reading: deque[tuple[str, asyncio.Task[bytes | None]]] = deque()
         try:
             async for key in self._keys():
-                reading.append(asyncio.create_task(self._line(key)))
-                if len(reading) == self._concurrency and (line := await reading.popleft()):
-                    yield line
+                reading.append((key, asyncio.create_task(self._line(key))))
+                if len(reading) == self._concurrency:
+                    async for line in self._lines_of(*reading.popleft()):
+                        yield line
             while reading:
-                if line := await reading.popleft():
+                async for line in self._lines_of(*reading.popleft()):
                     yield line
         finally:
-            for task in reading:
+            for _, task in reading:
                 task.cancel()
-            await asyncio.gather(*reading, return_exceptions=True)
+            await asyncio.gather(*[task for _, task in reading], return_exceptions=True)
+
+    async def _lines_of(self, key: str, task: asyncio.Task[bytes | None]) -> AsyncIterator[bytes]:
+        line = await task
+        self.keys += line != b""
+        if line:
+            yield line
+        if line is not None or self._read_part is None:
+            return
+        name, cursor, members = key.encode("utf-8", "surrogateescape"), b"", 0
+        while part := await self._patience.call(partial(self._read_part, name, cursor)):
+            data, content_type, expires_ms, count, cursor = part
+            yield write_line(name, [Value(data, content_type.decode(), expires_ms, members)])
+            members += count
+            if not cursor:
+                return
 
     async def _keys(self) -> AsyncIterator[str]:
         cursor, count = "", 0
@@ -68,8 +93,14 @@ class Exporter:
             if not cursor:
                 return
 
-    async def _line(self, key: str) -> bytes:
-        got = await self._patience.call(partial(self._source.get, key))
+    async def _line(self, key: str) -> bytes | None:
+        """None: the key has to be read in parts."""
+        try:
+            got = await self._patience.call(partial(self._source.get, key))
+        except CallerError as error:
+            if self._read_part is None or TOO_LARGE_FOR_ONE_VALUE not in str(error):
+                raise
+            return None
         if not got:
             return b""  # Deleted since it was listed.
         values = [Value(each.data, each.content_type, each.expires_ms) for each in got.siblings]

@@ -128,19 +128,32 @@ class Importer:
         return sorted(rejected, key=lambda row: row.line)
 
     async def _store_last(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
-        """Of each key's rows, store the last that the cluster accepts."""
+        """Of each key's rows, store the last that the cluster accepts, and the parts that continue it."""
         for rows in keys:
+            parts: list[Row] = []
             for row in reversed(rows):
-                try:
-                    await self._put(row)
+                if row.values[0].members_before:
+                    parts.append(row)
+                    continue
+                error = await self._try(row, rejected)
+                if error is None:
                     break
-                except Forbidden:
-                    raise  # It holds for all rows.
-                except (CallerError, _InDoubt) as error:
-                    excerpt = row.values[0].data[:200].decode("utf-8", "replace")
-                    rejected.append(Rejected(row.line, str(error), excerpt))
-                    if isinstance(error, _InDoubt):
-                        break
+                rejected += [_rejected(part, "an earlier part of this collection was rejected") for part in parts]
+                parts = []
+                if isinstance(error, _InDoubt):
+                    break
+            for part in reversed(parts):
+                await self._try(part, rejected)
+
+    async def _try(self, row: Row, rejected: list[Rejected]) -> Exception | None:
+        try:
+            await self._put(row)
+        except Forbidden:
+            raise  # It holds for all rows.
+        except (CallerError, _InDoubt) as error:
+            rejected.append(_rejected(row, str(error)))
+            return error
+        return None
 
     async def _put(self, row: Row) -> None:
         now_ms = time.time() * 1000
@@ -171,6 +184,10 @@ class Importer:
         if after is None:
             raise _InDoubt(IN_DOUBT)
         return after
+
+
+def _rejected(row: Row, reason: str) -> Rejected:
+    return Rejected(row.line, reason, row.values[0].data[:200].decode("utf-8", "replace"))
 
 
 def later_than(context: str) -> str:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
 from quorate.core.errors import CallerError
@@ -147,7 +148,7 @@ class ExportRows(LineRows):
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
         key, values = read_line(text)
         if self.bucket_ttl:
-            values = [value if value.expires_ms else Value(value.data, value.content_type) for value in values]
+            values = [value if value.expires_ms else replace(value, expires_ms=None) for value in values]
         return key, values
 
 

@@ -25,8 +25,6 @@ from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Record
 from quorate.core.sums import marks_in
 
-UNPAGED_PAGES_MAX: Final = 4
-"""A collection is paged when it would fill more pages than this."""
 _SMALL: Final = 256
 """A cell with more bytes counts as several."""
 
@@ -35,7 +33,7 @@ def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterabl
     """`changes`: all that is new in a record that was small before. `fanout` 0: it stays as it is."""
     if not fanout or len(record.cells) < 3 or is_paged(record):
         return record
-    cells_max = UNPAGED_PAGES_MAX * fanout
+    cells_max = fanout * fanout // 8  # 128, unless a test has chosen small pages.
     if len(record.cells) <= cells_max:
         # Adding up all sizes would slow down every write of a small collection.
         if changes is not None and not any(map(_is_large, changes)):

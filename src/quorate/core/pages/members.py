@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.core.cells import LIST, STREAM, cells_of
 from quorate.core.errors import CallerError
-from quorate.core.limits import COLLECTION_READ_BYTES_MAX
+from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.core.pages import layout, tree
 from quorate.core.pages.layout import cells_in, paged_in
 from quorate.core.pages.page_set import PageSet, Row
@@ -25,6 +25,12 @@ _CHUNK_MEMBERS_MIN: Final = 32
 _CHUNK_MEMBERS_MAX: Final = 4_096
 _CHUNK_BYTES: Final = 1 << 20
 TOO_MUCH: Final = f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
+ONE_VALUE_BYTES_MAX: Final = CELLS_BYTES_MAX + layout.SCORE_BYTES * CELLS_MAX
+"""As much as an unpaged collection can hold, whose limit does not count scores."""
+TOO_LARGE_FOR_ONE_VALUE: Final = (
+    f"a collection of more than {CELLS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or renamed "
+    "as one value; scan it, or use `quorate export`"
+)
 
 
 class Members:

@@ -9,8 +9,6 @@ from msgspec.structs import replace
 from quorate.core.cells import EXPIRY, LIST, TYPE_NAMES, assigned_again
 from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, Change
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX
-from quorate.core.pages.layout import paged_in
 from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.core.store import GetResult, PutRequest
 from quorate.data import moves, paged_reads
@@ -54,7 +52,7 @@ async def _copy(session: Session, source: Key, target: Key, overwrite: bool) -> 
     found = await session.get_before_write(source)
     if not found.found:
         return False
-    found = await _whole(session, source, found)
+    found = await paged_reads.as_one_value(session, source, found)
     if overwrite or session.is_register(target):
         request = _copied(session, source, found, target)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
@@ -77,7 +75,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -
         raise CallerError("no such key")
     if source == target:
         return overwrite
-    found = await _whole(session, source, found)
+    found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
     request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
@@ -90,18 +88,6 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -
     else:
         await moves.remove(session, source, found)
     return True
-
-
-async def _whole(session: Session, key: Key, found: GetResult) -> GetResult:
-    """A value that is to be written to another key. Raises `CallerError` if one write cannot hold it."""
-    if found.collection is not None and found.collection.is_paged:
-        paged = paged_in(found.collection.cells[0])
-        if paged.count > CELLS_MAX or paged.size_bytes > 2 * CELLS_BYTES_MAX:
-            raise CallerError(
-                f"COPY and RENAME take collections of at most {CELLS_MAX} members and {2 * CELLS_BYTES_MAX} bytes; "
-                "move the members in batches"
-            )
-    return await paged_reads.whole(session, key, found)
 
 
 def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:

@@ -27,6 +27,8 @@ from quorate.core.messages import (
     LeafKeys,
     LeafKeysReply,
     Message,
+    PagesAsk,
+    PagesReply,
     Probe,
     ProbeReply,
     ReachableAsk,
@@ -53,6 +55,7 @@ Answers = dict[int, Any]
 
 
 ANSWERS: Final[dict[type, tuple[type, ...]]] = {
+    PagesAsk: (PagesReply,),
     Write: (WriteReply, Contested),
     HintedWrite: (WriteReply, Contested),
     FarWrite: (WriteReply,),

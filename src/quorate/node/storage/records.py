@@ -30,6 +30,7 @@ from quorate.core.quorum.second_round import told
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
+from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache, Stored
 from quorate.node.storage.store_damage import StoreDamage
@@ -46,7 +47,18 @@ CommitCallback = Callable[[Any, bool], None]
 class RecordStore:
     """Records by storage key, through the commit queue."""
 
-    __slots__ = ("_cache", "_clock", "_commits", "_count", "_hybrid_clock", "_trees", "damage", "decoded", "recent")
+    __slots__ = (
+        "_cache",
+        "_clock",
+        "_commits",
+        "_count",
+        "_hybrid_clock",
+        "_trees",
+        "damage",
+        "decoded",
+        "pages",
+        "recent",
+    )
 
     def __init__(
         self,
@@ -58,7 +70,9 @@ class RecordStore:
         clock: Clock,
         count: Callable[[str], None],
         recent: RecentOperations,
+        pages: PageStore,
     ) -> None:
+        self.pages = pages
         self.recent = recent
         self.damage = StoreDamage()
         self._commits = commits
@@ -173,13 +187,16 @@ class RecordStore:
         flags: int = 0,
         is_record: bool = False,
     ) -> None:
-        """Sync a peer's record into the local one; `callback(argument, durable)` follows. Raises `PeerError`.
+        """Sync a peer's record into the local one; `callback(argument, durable)` follows. Raises `PeerError`, and
+        `PagesMissing` before it has changed anything.
 
         `previous_digest`: see `messages.Write`. `contested`: the writer, who has sent these `flags`, has to know what
         else there is. If there is anything (`core.quorum.second_round`), `contested((argument, that), durable)` follows
         instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
         """
         theirs = None if is_record else record_of_peer(body)
+        if theirs is not None and theirs.cells:
+            self.pages.require(key, theirs)
         try:
             stored = self.read(key)
         except DamagedRecord:
@@ -229,11 +246,13 @@ class RecordStore:
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
-        merged = sync(mine, theirs)
+        merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
         if contested is not None:
-            found = told(flags, theirs, merged, mine_body, last_write_wins, mine.clock)
+            found = told(
+                flags, theirs, self.pages.contested(key, merged, flags), mine_body, last_write_wins, mine.clock
+            )
             if found is not None:
                 callback, argument = contested, (argument, found)
         if merged is mine:

@@ -76,6 +76,7 @@ class Storage:
         is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.pages = PageStore(self.commits, clock, ports.count)
         self.records = RecordStore(
+            pages=self.pages,
             commits=self.commits,
             cache=self.cache,
             trees=self.trees,

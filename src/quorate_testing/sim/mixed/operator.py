@@ -8,6 +8,7 @@ from typing import Final
 from quorate.core.causality.actor import epoch_of
 from quorate.core.envelope import unpack
 from quorate.core.keyspace import split_storage_key
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
 from quorate.core.ring.transition import StagedRing, Transition
@@ -15,6 +16,7 @@ from quorate.core.store import Admin, Failure, MembershipChange
 from quorate.node.node import Node
 from quorate_testing.sim.candidates import Candidates
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.pages import with_pages
 
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
@@ -100,8 +102,11 @@ class Operator:
             assert node is not None
             self.order(lambda _, reply, node=node: node.begin_restore(bucket.encode(), epoch, reply))  # type: ignore[misc]
 
-    def restore(self, bucket: str, backup: Backup) -> None:
-        records = [(bucket.encode(), key, body) for key, body in dict.fromkeys(backup)]
+    def restore(self, bucket: str, backup: Backup, pages: PageSet | None = None) -> None:
+        pages = pages or self._cluster.written_pages()
+        records = [
+            (bucket.encode(), key, one) for key, body in dict.fromkeys(backup) for one in with_pages(pages, body)
+        ]
         if records:
             self.order(lambda node, reply: node.restore(records, reply))
 

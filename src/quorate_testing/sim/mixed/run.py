@@ -33,6 +33,7 @@ from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.pages import paging
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.trace import Trace
 
@@ -106,7 +107,10 @@ class MixedSimulation:
             streams=self._streams,
             trace=self.trace,
             observer=self.observer,
-            options=NodeOptions(whole_record_bytes_max=rng.choice((0, 512)), anti_entropy_interval_ms=3_000),
+            options=paging(
+                NodeOptions(whole_record_bytes_max=rng.choice((0, 512)), anti_entropy_interval_ms=3_000),
+                self.options.small_pages,
+            ),
             layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
             skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
             level=self.options.level,

@@ -11,6 +11,8 @@ from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
+from quorate.core.pages.merge import synced
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Space
 from quorate.core.record_types import KeyName
 from quorate.core.ring.coverage import uncovered_partitions
@@ -27,11 +29,12 @@ class Backup(NamedTuple):
     began_us: int
     bodies: dict[KeyName, bytes]
     """The merged records, with their intents."""
+    pages: PageSet
 
     def restored(self, bucket: str) -> list[tuple[bytes, bytes]]:
         """(key, body) of a bucket, as `quorate restore` sends them."""
         return [
-            (key, intents.restored(key, body, self.bodies.get))
+            (key, intents.restored(key, body, self.bodies.get, self.pages))
             for (of_bucket, key), body in self.bodies.items()
             if of_bucket == bucket.encode()
         ]
@@ -102,8 +105,9 @@ class BackupRun:
         ):
             self._scene.withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
             return
-        merged = merged_records([self._parts[number] for number in nodes])
-        self.backup = Backup(self._began_us, {split_storage_key(key)[1:]: body for key, body in merged})
+        pages = self._cluster.written_pages()
+        merged = merged_records([self._parts[one] for one in nodes], merge=lambda _, *copies: synced(pages, *copies))
+        self.backup = Backup(self._began_us, {split_storage_key(key)[1:]: body for key, body in merged}, pages)
         self._scene.note(self._act, "backup done", f"by {[*nodes]}")
 
 

@@ -17,6 +17,7 @@ from quorate_testing.sim.loop import VirtualLoop
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.pages import paging
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.swarm import choose
 from quorate_testing.sim.trace import Trace
@@ -53,7 +54,7 @@ class TransactionSimulation:
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=choices.options_of_nodes,
+            options=paging(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
             table=choices.table,
             level=options.level,
@@ -188,7 +189,7 @@ class TransactionSimulation:
         self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
         self._await_orders()
         for bucket in BUCKETS:
-            self._operator.restore(bucket + RESTORED, backup.restored(bucket))
+            self._operator.restore(bucket + RESTORED, backup.restored(bucket), backup.pages)
         self._await_orders()
         table = Table(self.load.table.now_us, backup.began_us)
         self._audit(table, RESTORED)

@@ -256,8 +256,8 @@ def test_many_writes_of_one_key_are_done_together() -> None:
     assert len(cluster.sent) - sent < 20, "two writes, and their acknowledgements"
 
 
-def test_a_large_set_is_decoded_once() -> None:
-    cluster = SmallCluster()
+def test_a_large_unpaged_set_is_decoded_once() -> None:
+    cluster = SmallCluster(level=1)
     members = [b"%d" % number for number in range(1_000)]
     change(cluster, 1, *[add(member) for member in members])
     first = cluster.get(1, b"k")
@@ -300,8 +300,8 @@ def test_one_of_two_writers_is_told_that_it_did_it(
     assert_equal_copies(cluster)
 
 
-def test_a_collection_has_a_limit_and_shrinks_above_it() -> None:
-    cluster = SmallCluster(size=1)
+def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
+    cluster = SmallCluster(size=1, level=1)
     value = bytes(CELLS_BYTES_MAX // 8)
     fields = [field(b"%d" % number, value) for number in range(8)]
     assert change(cluster, 1, *fields[:7]) == [ADDED] * 7

@@ -5,6 +5,7 @@ from __future__ import annotations
 from quorate.core.cells import HASH
 from quorate.core.changes import ASSIGN, Change
 from quorate.core.messages import PartialWrite, Write
+from quorate.node.options import NodeOptions
 from tests.unit.node.serving.test_cells import add, assert_equal_copies, change, held
 from tests.unit.small_cluster import SmallCluster
 
@@ -12,7 +13,7 @@ MEMBERS = 500
 
 
 def large_set() -> SmallCluster:
-    cluster = SmallCluster()
+    cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     assert isinstance(change(cluster, 1, *[add(b"member %04d" % number) for number in range(MEMBERS)]), list)
     cluster.world.run(100)
     cluster.sent.clear()

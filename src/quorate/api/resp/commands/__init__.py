@@ -23,6 +23,7 @@ from quorate.api.resp.commands import (
     level,
     lists,
     member_changes,
+    parts,
     pubsub,
     ranges,
     scripts,
@@ -40,6 +41,7 @@ from quorate.api.resp.commands import (
 
 _MODULES = (
     kv,
+    parts,
     transact,
     strings,
     bitmaps,

@@ -33,7 +33,7 @@ from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, t
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, writes_stream
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import stored_bucket
 from quorate.core.limits import REPLICAS_MAX
@@ -42,7 +42,7 @@ from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data import paged_reads
-from quorate.data.keys import condition_of_context
+from quorate.data.keys import condition_of_context, require_streams
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of, typed_put
 
@@ -61,7 +61,9 @@ class PendingKvGet(PendingReply):
     def on_result(self, result: GetResult | Failure) -> None:
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
             session = session_for(self)
-            session.run(paged_reads.whole(session, (self.request.bucket, self.request.key), result), self.on_whole)
+            session.run(
+                paged_reads.as_one_value(session, (self.request.bucket, self.request.key), result), self.on_whole
+            )
         else:
             self.on_whole(result)
 
@@ -182,6 +184,8 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             # A node that does not serve cannot tell, and refuses the put as unavailable.
             serialised = connection.store.bucket_properties(bucket).serialised or not connection.store.serves
             request = typed_put(request, connection.server.clock.wall_ms(), serialised)
+            if writes_stream(request.changes) and connection.store.serves:
+                require_streams(connection.store, [(bucket, key)])
     put(connection, request)
 
 

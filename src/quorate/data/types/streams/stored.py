@@ -35,6 +35,9 @@ STEP_ENTRIES_MAX: Final = CELLS_MAX // 10
 INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 _ID_BYTES: Final = 16
 _CONSUMER, _ENTRY, _GROUP, _HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
+HEAD: Final = _HEAD
+ENTRIES: Final = (_ENTRY, STREAM + b"f")
+"""The names of entries are between these."""
 _CHUNK: Final = 256
 
 Entry = tuple[Id, list[bytes]]

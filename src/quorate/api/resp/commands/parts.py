@@ -1,0 +1,51 @@
+"""KV.GETPART and KV.PUTPART, with which `quorate export` and `quorate import` move large collections."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.arguments import Convert, content_type, integer, integer_option
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, on_key
+from quorate.api.resp.command import READ, WRITE
+from quorate.api.resp.options import parse_options
+from quorate.core.buckets import TTL_S_MAX
+from quorate.core.keyspace import stored_bucket
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.store import PutRequest
+from quorate.data import typed_parts
+from quorate.data.rights import Need, require
+
+
+async def get_part(call: Call, arguments: list[bytes]) -> bytes:
+    """KV.GETPART key [cursor] gives [value, content type, expiry, members, next cursor], or an empty array."""
+    part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
+    if part is None:
+        return replies.array([])
+    value = part.value
+    fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
+    return replies.encode(fields, call.resp3)
+
+
+async def put_part(call: Call, arguments: list[bytes]) -> bytes:
+    """KV.PUTPART key members-before content-type value [TTL seconds] [STAGED bucket-generation]"""
+    before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
+    kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
+    bucket, key = call.key(arguments[1])
+    if b"STAGED" in options:
+        require(call.account, Need.ADMIN)
+        bucket = stored_bucket(bucket, options[b"STAGED"])
+    ttl_ms = 1000 * options[b"TTL"] if b"TTL" in options else -1
+    await typed_parts.put(call, PutRequest(bucket, key, arguments[4], kind, ttl_ms=ttl_ms), before)
+    return replies.bulk(b"OK")
+
+
+_PUT_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
+    b"STAGED": integer_option("STAGED", 1, COUNT_MAX),
+}
+
+COMMANDS = [
+    on_key("kv.getpart", get_part, 2, 3, "Read some members of a collection, for an export", READ, "kv"),
+    on_key("kv.putpart", put_part, 5, 9, "Add exported members to a collection", WRITE, "kv"),
+]

@@ -1,0 +1,94 @@
+"""A collection that is too large for one typed value (`typed_values`), as a series of them: for export and import.
+
+Each part has the form of a typed value, with some of the members. The first part replaces what the key holds, and the
+others add to it. As in a scan, a member that exists from the first part to the last is in exactly one.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.core.cells import LIST, STREAM
+from quorate.core.changes import CLEAR, Change
+from quorate.core.errors import CallerError
+from quorate.core.limits import MIB
+from quorate.core.pages import layout
+from quorate.core.pages.members import Members
+from quorate.core.record import Cell, Cells, Sibling
+from quorate.core.store import PutRequest
+from quorate.data import paged_reads
+from quorate.data.failures import Failed
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.typed_values import is_typed, siblings_of, typed_put
+from quorate.data.types.cells import WRONG_TYPE
+from quorate.data.types.streams.stored import ENTRIES, HEAD
+
+_PART_MEMBERS: Final = 4_096
+_PART_BYTES: Final = MIB
+_STEP: Final = 4
+"""Members that are read at once. Each may have megabytes."""
+
+
+class Part(NamedTuple):
+    value: Sibling
+    members: int
+    cursor: bytes
+    """Where the next part begins; empty: this is the last."""
+
+
+async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
+    """The part at `cursor`, which is empty for the first. None: nothing is left."""
+    found = await session.get(key)
+    if found.siblings:
+        raise Failed(WRONG_TYPE)
+    if found.collection is None:
+        return None
+    kind = found.collection.cells[0].name[:1]
+    if cursor and cursor[:1] != kind:
+        raise Failed(WRONG_TYPE)
+    read = _stream_part if kind == STREAM else _part
+    cells, cursor = await paged_reads.look(session, key, found, lambda members: read(members, cursor))
+    if not cells:
+        return None
+    (value,) = siblings_of(replace(found, collection=replace(found.collection, cells=cells)))
+    return Part(value, len(Members(cells)), cursor)
+
+
+def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Cells, bytes]:
+    begin = at = members.index(cursor)
+    end = len(members) if end < 0 else end
+    cells, size_bytes = list[Cell](), 0
+    while at < min(end, begin + _PART_MEMBERS) and size_bytes < _PART_BYTES:
+        more = members.slice(at, min(at + _STEP, end))
+        cells += more
+        size_bytes += layout.size_of(more)
+        at += _STEP
+    return tuple(cells), cells[-1].name + b"\0" if at < end else b""
+
+
+def _stream_part(members: Members, cursor: bytes) -> tuple[Cells, bytes]:
+    """Each part has the head. The groups come last, in one part, because their cells refer to each other."""
+    first, after = ENTRIES
+    if cursor >= after:
+        return members.between(STREAM, first) + members.between(after, STREAM + b"\xff"), b""
+    entries, cursor = _part(members, max(cursor, first), members.index(after))
+    return entries + members.named(HEAD), cursor or after
+
+
+async def put(session: Session, request: PutRequest, members_before: int) -> None:
+    """Add the members of a later part. `members_before`: in all earlier parts. Repeating it changes nothing."""
+    if not is_typed(request.content_type):
+        raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
+    whole = typed_put(request, session.now_ms(), session.is_register((request.bucket, request.key)))
+    changes = [_moved(change, members_before) for change in whole.changes if change.action != CLEAR]
+    if changes:
+        await session.put(replace(whole, changes=tuple(changes)))
+
+
+def _moved(change: Change, places: int) -> Change:
+    if change.name[:1] != LIST:
+        return change
+    return replace(change, name=LIST + (int.from_bytes(change.name[1:], "big") + places).to_bytes(8, "big"))

@@ -1,0 +1,53 @@
+"""Paged collections in the simulator. With `--small-pages`, nearly every collection has pages of about two cells."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from quorate.core.pages.layout import roots_in
+from quorate.core.pages.members import PagedMembers
+from quorate.core.pages.page_set import PageSet, Rows, children_in, rows_in
+from quorate.core.store import GetResult
+from quorate.node.node import Node
+from quorate.node.options import NodeOptions
+from quorate_testing.sim.disk import Disk
+
+_SMALL_FANOUT = 2
+
+
+def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
+    """Every page that was ever stored, or is about to be. Checks and backups read them, whatever was removed since."""
+    sources: list[Callable[[bytes], bytes | None]] = [disk.written_pages.get for disk in disks]
+    sources += [node.storage.pages.cached for node in nodes]
+
+    def load(page: bytes) -> Rows | None:
+        return next((rows_in(encoded) for find in sources if (encoded := find(page))), None)
+
+    return PageSet(b"", load)
+
+
+def paging(options: NodeOptions, small_pages: bool) -> NodeOptions:
+    return replace(options, page_fanout=_SMALL_FANOUT) if small_pages else options
+
+
+def with_all_cells(pages: PageSet, result: GetResult) -> GetResult:
+    if result.collection is None or not result.collection.is_paged:
+        return result
+    return replace(
+        result, collection=replace(result.collection, cells=tuple(PagedMembers(pages, result.collection).each()))
+    )
+
+
+def with_pages(pages: PageSet, body: bytes) -> Iterator[bytes]:
+    """What `quorate restore` sends for a record."""
+
+    def below(roots: list[bytes]) -> Iterator[bytes]:
+        for root in roots:
+            encoded = pages.made[pages.add(255 - root[0], pages.get(root))[1]][1]
+            yield from below(children_in(encoded))
+            yield encoded
+
+    yield from below(roots_in(body))
+    yield body

@@ -1,0 +1,67 @@
+"""Collections that are too large for one value, through a backup and through an export, on real nodes."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from redis import Redis
+
+from quorate.core.limits import CELLS_BYTES_MAX, KIB
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+VALUE_BYTES = 32 * KIB
+COUNT = CELLS_BYTES_MAX * 5 // 4 // VALUE_BYTES
+
+
+def connected(cluster: Cluster) -> Redis:
+    return Redis.from_url(f"redis://{cluster.address()}", socket_timeout=EVENT_TIMEOUT_S)
+
+
+def contents(redis: Redis, bucket: str) -> list[Any]:
+    return [
+        redis.lrange(f"{bucket}:list", 0, -1),
+        redis.hgetall(f"{bucket}:hash"),
+        redis.ttl(f"{bucket}:hash") > 0,
+        redis.zrange(f"{bucket}:ranks", 0, -1, withscores=True),
+        redis.xrange(f"{bucket}:stream"),
+        redis.xpending(f"{bucket}:stream", "workers"),
+    ]
+
+
+def run(cluster: Cluster, *words: str) -> bytes:
+    done = cluster.cli(*words)
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout
+
+
+def test_they_come_back_from_a_backup_and_from_an_export(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster(1)
+    for bucket in ("b", "imported"):
+        run(cluster, "bucket", "set", bucket, "conflicts=none")
+    with connected(cluster) as redis:
+        for number in range(COUNT):
+            value = b"%d " % number + bytes([97 + number % 26]) * VALUE_BYTES
+            redis.lpush("b:list", value)
+            redis.hset("b:hash", str(number), value)
+            redis.xadd("b:stream", {"job": value})
+        redis.zadd("b:ranks", {str(number): number % 7 for number in range(500)})
+        redis.expire("b:hash", 10_000)
+        redis.xgroup_create("b:stream", "workers", "0")
+        redis.xreadgroup("workers", "one", {"b:stream": ">"}, count=3)
+        before = contents(redis, "b")
+        run(cluster, "backup", str(tmp_path / "backup"))
+        run(cluster, "export", "b", str(tmp_path / "b.jsonl"))
+        run(cluster, "bucket", "load", "imported", str(tmp_path / "b.jsonl"))
+        assert contents(redis, "imported") == before
+    assert max(map(len, (tmp_path / "b.jsonl").read_bytes().splitlines())) < CELLS_BYTES_MAX // 4
+    cluster.kill_all()
+    other = make_cluster(3)
+    assert json.loads(run(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
+    with Redis.from_url(f"redis://{other.address(2)}", socket_timeout=EVENT_TIMEOUT_S) as redis:
+        assert redis.llen("b:list") == COUNT
+        assert contents(redis, "b") == before

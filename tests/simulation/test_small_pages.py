@@ -1,0 +1,22 @@
+"""The simulator's workloads and checks, with nearly every collection in pages of two cells."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.replay import replay_command
+from quorate_testing.sim.run import run
+from tests.sampling import sampled
+
+WORKLOADS = {
+    "cells": SimOptions(seconds=8, clients=1, cold_keys=2, cell_clients=4, small_pages=True),
+    "mixed": SimOptions(workload="mixed", seconds=10, small_pages=True),
+    "transactions": SimOptions(workload="transactions", seconds=8, small_pages=True),
+}
+
+
+@pytest.mark.parametrize("seed", sampled(range(3), every=3))
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_pages_break_no_promise(workload: str, seed: int) -> None:
+    assert run(seed, WORKLOADS[workload]).violations == [], replay_command(seed, WORKLOADS[workload])
