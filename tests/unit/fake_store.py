@@ -17,6 +17,7 @@ from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
 from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError, WrongType
+from quorate.core.indexes.queries import IndexesDocument
 from quorate.core.keyspace import ALL_BUCKETS, canonical_name
 from quorate.core.record import TOMBSTONE, VALUE, Context, Record
 from quorate.core.ring.ring import Member, Ring
@@ -135,7 +136,25 @@ NOTHING_SEEN = Context({}, 0, 1)
 """Of a key that there is not."""
 
 
+class FakeIndexes:
+    """Like those of a node at feature level 1."""
+
+    def declared(self, bucket: bytes) -> tuple[()]:
+        return ()
+
+    def entries(self, request: object, reply: Callable[[Any], None]) -> None:
+        reply(Failure("caller", "this needs feature level 2: run `quorate level raise`"))
+
+    def change(self, change: object, reply: Callable[[Any], None]) -> None:
+        self.entries(change, reply)
+
+    def progress(self, bucket: bytes, reply: Callable[[Any], None]) -> None:
+        reply(IndexesDocument([], []))
+
+
 class FakeStore:
+    indexes = FakeIndexes()
+
     def __init__(self, clock: FakeClock | Any, data: FakeData | None = None, number: int = 1) -> None:
         self.clock = clock
         self.data = data or FakeData([7401, 7402, 7403])

@@ -13,6 +13,7 @@ from time import monotonic
 from typing import Any, TypeVar, overload
 
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
+from quorate.client.asynchronous_indexes import Index, ask_indexes
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls.asynchronous import AsyncCalls
@@ -331,6 +332,14 @@ class Bucket:
         command = commands.range_command(self._name, prefix, start, stop, size, reverse, cursor)
         reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
         return commands.range_of_reply(reply, self._codec)
+
+    def index(self, name: str) -> Index:
+        """The secondary index of that name: `create` it once, and then `query` it."""
+        return Index(self._calls, self._name, name, self._codec)
+
+    async def indexes(self) -> list[dict[str, Any]]:
+        """The `Index.status` of each of the bucket's indexes."""
+        return await ask_indexes(self._calls, "LIST", self._name)
 
     def counter(self, key: Key) -> Counter:
         """The number under a key. Concurrent increments all count."""

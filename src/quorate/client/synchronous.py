@@ -15,6 +15,7 @@ from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.synchronous_collections import Counter, Lifetime, Map, Set, SortedSet
+from quorate.client.synchronous_indexes import Index, ask_indexes
 from quorate.client.synchronous_locks import Lock
 from quorate.client.synchronous_transactions import Function, run_transaction
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
@@ -324,6 +325,14 @@ class Bucket:
         command = commands.range_command(self._name, prefix, start, stop, size, reverse, cursor)
         reply = self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
         return commands.range_of_reply(reply, self._codec)
+
+    def index(self, name: str) -> Index:
+        """The secondary index of that name: `create` it once, and then `query` it."""
+        return Index(self._calls, self._name, name, self._codec)
+
+    def indexes(self) -> list[dict[str, Any]]:
+        """The `Index.status` of each of the bucket's indexes."""
+        return ask_indexes(self._calls, "LIST", self._name)
 
     def counter(self, key: Key) -> Counter:
         """The number under a key. Concurrent increments all count."""

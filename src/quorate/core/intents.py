@@ -86,9 +86,14 @@ def restored(
         return body
     record: Record = decode_record(body)
     if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
-        actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
-        record = _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
+        record = if_committed(key, record, intent, pages)
     return encode_record(record)
+
+
+def if_committed(key: bytes, record: Record, intent: Intent, pages: PageSet | None) -> Record:
+    """What `record` holds if the transaction of its intent commits."""
+    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
+    return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
 
 def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:

@@ -20,11 +20,14 @@ import msgspec
 from msgspec import Meta
 
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
+from quorate.core.indexes.declarations import INDEXES_MAX
+from quorate.core.indexes.queries import Entry, Place, Span
 from quorate.core.limits import (
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
     EXCHANGE_RECORDS_MAX,
     HOLDS_ENTRIES_MAX,
+    LIST_PAGE_KEYS_MAX,
     MEMBERS_MAX,
     MIB,
     PAGES_ASKED_MAX,
@@ -625,6 +628,36 @@ class CensusReply(_Reply, frozen=True, tag=113):
     """The last stored bucket that was looked at; empty: all were."""
 
 
+class IndexAsk(_Request, frozen=True, tag=130):
+    """List the first entries of an index in these partitions. From feature level 2."""
+
+    bucket: Bucket
+    index: Hash
+    partitions: Partitions
+    span: Span
+    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+
+
+class IndexReply(_Reply, frozen=True, tag=131):
+    partitions: Partitions = []
+    """Those that the sender can answer for."""
+    entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    upto: Place = b""
+    """The last place that it has looked at; empty: there are no more entries."""
+    building: bool = False
+
+
+class IndexProgressAsk(_Message, frozen=True, tag=132):
+    id: Count
+    bucket: Bucket
+
+
+class IndexProgressReply(_Message, frozen=True, tag=133):
+    id: Count
+    done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
+    """An index's id → how many partitions the sender has indexed."""
+
+
 Message = (
     Write
     | PartialWrite
@@ -673,6 +706,10 @@ Message = (
     | DroppedReply
     | CensusAsk
     | CensusReply
+    | IndexAsk
+    | IndexReply
+    | IndexProgressAsk
+    | IndexProgressReply
     | WatchKey
     | KeyChanged
     | FarWrite

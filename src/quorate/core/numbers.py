@@ -28,7 +28,7 @@ def number_of(text: bytes) -> Number | None:
         value = Decimal(float.fromhex(text.decode()) if b"x" in text.lower() else text.decode())
     except (ValueError, OverflowError, InvalidOperation):
         return None
-    return value if value.is_finite() and abs(value) <= FLOAT_MAX else None
+    return value if value.is_finite() and value.copy_abs() <= FLOAT_MAX else None
 
 
 def total(numbers: Sequence[int | float | Decimal]) -> Number:

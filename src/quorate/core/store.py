@@ -30,6 +30,8 @@ from quorate.core.cells import (
 from quorate.core.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
+from quorate.core.indexes.declarations import Index, IndexChange
+from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.page_set import PageSet, PagesMissing
@@ -557,5 +559,24 @@ class ClusterAdmin(Protocol):
         ...
 
 
+class Indexes(Protocol):
+    """Secondary indexes. `data.indexes` builds queries on this."""
+
+    def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
+
+    def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
+        """A page of the replicas' entries. Fails with `unavailable` while the index is being built."""
+        ...
+
+    def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
+        """Create and drop indexes with one decision of a majority. The reply does not wait for the backfill."""
+        ...
+
+    def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None: ...
+
+
 class Store(KeyStore, ClusterAdmin, Protocol):
-    """One node, with both interfaces."""
+    """One node, with all its interfaces."""
+
+    @property
+    def indexes(self) -> Indexes: ...

@@ -136,7 +136,7 @@ class Session:
 
     async def get(self, key: Key, r: int = 0) -> GetResult:
         require(self.account, Need.READ, key[0])
-        request = GetRequest(*key, r or self._options.r, self._left_ms())
+        request = GetRequest(*key, r or self._options.r, self.left_ms())
         answer: GetResult | Failure = await steps.Wait(lambda resume: self.store.get(request, resume))
         return _checked(answer)
 
@@ -150,7 +150,7 @@ class Session:
             require_streams(self.database.store, [(request.bucket, request.key)])
         options = self._options
         if options is not DEFAULTS:
-            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self._left_ms())
+            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure = await steps.Wait(lambda resume: self.store.put(request, resume))
@@ -161,7 +161,7 @@ class Session:
 
     async def change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
         require(self.account, Need.WRITE, request.bucket)
-        request = replace(request, timeout_ms=self._left_ms())
+        request = replace(request, timeout_ms=self.left_ms())
         result: LifetimeResult = _checked(await steps.Wait(lambda resume: self.store.change_lifetime(request, resume)))
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
@@ -171,7 +171,7 @@ class Session:
         """A page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
         if request.bucket != ALL_BUCKETS:
             require(self.account, Need.READ, request.bucket)
-        request = replace(request, timeout_ms=self._left_ms())
+        request = replace(request, timeout_ms=self.left_ms())
         answer: KeysPage | Failure = await steps.Wait(lambda resume: self.store.keys(request, resume))
         return _checked(answer)
 
@@ -192,7 +192,8 @@ class Session:
 
         await steps.Wait(start)
 
-    def _left_ms(self) -> int:
+    def left_ms(self) -> int:
+        """Of the time limit that the client has set; 0: it has set none."""
         return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
 
 

@@ -37,6 +37,7 @@ from quorate.node.healing.repair import Repair
 from quorate.node.healing.restoring import Restoring
 from quorate.node.healing.sweep import Sweep
 from quorate.node.healing.tombstone_collector import TombstoneCollector
+from quorate.node.indexes.service import IndexService
 from quorate.node.load import Load
 from quorate.node.peers.dispatch import Handler
 from quorate.node.peers.health import Health
@@ -145,6 +146,7 @@ class Node:
             self.missed.start()
             self.register_votes.start()
             self.page_collector.start()
+            self.indexes.backfill.start()
         except StorageError as error:
             self.on_disk_failed(error)
         self.ring_service.start()
@@ -168,6 +170,7 @@ class Node:
         self.ring_service.conversion.stop()
         self.missed.stop()
         self.dropped_buckets.stop()
+        self.indexes.backfill.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
         self.storage.trees.save()
@@ -436,6 +439,7 @@ class Node:
         self.recovery = Recovery(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
         self._make_bucket_generations()
+        self._make_indexes()
 
     def _make_bucket_generations(self) -> None:
         changes = self.ring_service.bucket_generations
@@ -443,6 +447,11 @@ class Node:
         self.bucket_sizes = BucketCensus(self.coordinator).page
         self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery)
         self.ring_service.on_ring.append(self.dropped_buckets.on_ring)
+
+    def _make_indexes(self) -> None:
+        decisions = self.ring_service.decisions
+        self.indexes = IndexService(self.coordinator, self.replica, self.rings, decisions, self.on_disk_failed)
+        self.ring_service.on_ring.append(self.indexes.on_ring)
 
     def _register_handlers(self) -> None:
         self._forwards_seen: dict[tuple[int, int], bool] = {}

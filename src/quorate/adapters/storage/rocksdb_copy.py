@@ -117,8 +117,7 @@ def _forget_cluster(copy: Path) -> list[str]:
     before = {file.name for file in copy.iterdir()}
     database = Rdict(str(copy), options, families)
     meta = database.get_column_family(FAMILY_NAMES[Space.META])
-    for key in list(meta.keys()):
-        meta.delete(key)
+    meta.delete_range(b"", b"\xff")  # Indexes have rows for every record.
     meta.flush()
     meta.compact_range(None, None, purging())
     tables = sorted(Path(file["name"]).name for file in database.live_files())

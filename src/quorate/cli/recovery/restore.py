@@ -29,6 +29,7 @@ from quorate.cli.connections.staging import replacing
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
+from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import writes_held
@@ -108,6 +109,7 @@ def restore_command(
         with ClusterLink(node, password) as link:
             new = filter(begin, sorted(backup.buckets))
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
+        restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
         loader = (_replace if replace else _load)(backup, source, target, node, password)
     if empty or replace:

@@ -179,7 +179,7 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
 
 def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str) -> Command:
     options = [(b"PREFIX", _part(prefix)), (b"CURSOR", cursor.encode())]
-    return Command("KV.KEYS", _listing((b"KV.KEYS", bucket), limit, options), list, Safety.READ, timed=True)
+    return Command("KV.KEYS", listing_head((b"KV.KEYS", bucket), limit, options), list, Safety.READ, timed=True)
 
 
 def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str) -> Command:
@@ -188,7 +188,7 @@ def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int,
     slot = check_tag(bucket, begin)
     options = [(b"FROM", _part(start)), (b"TO", _part(stop)), (b"CURSOR", cursor.encode())]
     arguments = (b"KV.RANGE", canonical_name(bucket, begin), b"VALUES", *([b"REV"] if reverse else []))
-    return Command("KV.RANGE", _listing(arguments, limit, options), list, Safety.READ, slot, timed=True)
+    return Command("KV.RANGE", listing_head(arguments, limit, options), list, Safety.READ, slot, timed=True)
 
 
 def _part(text: Key) -> bytes:
@@ -196,7 +196,7 @@ def _part(text: Key) -> bytes:
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
 
 
-def _listing(arguments: Sequence[bytes], limit: int, options: Sequence[tuple[bytes, bytes]]) -> bytes:
+def listing_head(arguments: Sequence[bytes], limit: int, options: Sequence[tuple[bytes, bytes]]) -> bytes:
     """The head of a command with a page size and those options that have a value."""
     given = [part for option in options if option[1] for part in option]
     return encode(*arguments, b"LIMIT", b"%d" % limit, *given, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]

@@ -28,6 +28,7 @@ from quorate.core.bucket_generations import UNUSED, BucketGenerations
 from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable, majority
 from quorate.core.errors import CallerError, PeerError
 from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.core.indexes.declarations import NO_INDEXES, IndexTable
 from quorate.core.limits import SLOTS
 from quorate.core.membership.ring_consensus import RING_BYTES_MAX, RingValue
 from quorate.core.ranges import Hash, Small, Text
@@ -74,6 +75,12 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """Set by the upgrade from data format 1, and not encoded otherwise."""
     used_bucket_generations: BucketGenerations | msgspec.UnsetType = msgspec.UNSET
     """From feature level 2, and not encoded until a bucket is deleted or replaced."""
+    used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
+    """From feature level 2, and not encoded until an index is created."""
+
+    @property
+    def indexes(self) -> IndexTable:
+        return NO_INDEXES if self.used_indexes is msgspec.UNSET else self.used_indexes
 
     @property
     def bucket_generations(self) -> BucketGenerations:

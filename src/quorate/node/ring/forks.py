@@ -99,6 +99,8 @@ class RingForks:
         if lost_users:
             names = ", ".join(lost_users[:USERS_SHOWN_MAX])
             log.error("changes of these users were decided twice, and one of each is lost: %s. Check them", names)
+        if theirs.indexes != view.metadata.indexes:
+            log.error("a change of indexes was decided twice, and one may be lost. Check `quorate index list`")
         if theirs.ring.members != view.ring.members:
             log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
         return True

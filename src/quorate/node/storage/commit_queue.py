@@ -50,6 +50,7 @@ class CommitQueue:
         "_syncs_asked",
         "_unsynced",
         "_waiters",
+        "derive",
         "failed",
     )
 
@@ -69,6 +70,8 @@ class CommitQueue:
         self._unsynced = 0
         self._scheduled = False
         self.failed = False
+        self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
+        """Gives the index rows that change with a batch's data keys. None if no bucket has an index."""
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, this turn's writes included. Raises `StorageError`."""
@@ -147,7 +150,10 @@ class CommitQueue:
         waiters, self._waiters = self._waiters, []
         synced_waiters, self._synced_waiters = self._synced_waiters, []
         if self._queued or self._hints or self._meta or (self.failed and (waiters or synced_waiters)):
+            derived = None if self.derive is None else self.derive(list(self._queued.items()))
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
+            if derived:
+                batch += derived
             if self._hints:
                 batch += [(Space.HINTS, key, stored) for key, stored in self._hints.items()]
                 self._hints = {}

@@ -1,0 +1,109 @@
+"""KV.INDEX and KV.QUERY: secondary indexes.
+
+KV.INDEX CREATE bucket name field [TEXT|NUMBER] | DROP bucket name | LIST bucket
+    -> the bucket's indexes, as JSON
+KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [TIMEOUT ms]
+    -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from quorate.api.arguments import Convert, cursor, integer_option
+from quorate.api.resp import replies
+from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
+from quorate.api.resp.commands.kv import got
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.core.errors import CallerError
+from quorate.core.indexes.declarations import Index, IndexChange, IndexType
+from quorate.core.indexes.queries import IndexesDocument
+from quorate.core.keyspace import check_bucket_name
+from quorate.core.limits import LIST_PAGE_KEYS_MAX
+from quorate.core.store import KeysPage
+from quorate.data import indexes
+from quorate.data.session import Options, Session
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+
+_TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
+_QUERY_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"EQ": bytes,
+    b"FROM": bytes,
+    b"TO": bytes,
+    b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
+    b"REV": flag,
+    b"VALUES": flag,
+    b"CURSOR": cursor,
+    b"TIMEOUT": time_limit,
+}
+
+
+def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
+    action, bucket, rest = arguments[1].upper(), arguments[2], arguments[3:]
+    check_bucket_name(bucket)
+    change = None if action == b"LIST" and not rest else _change(action, bucket, rest)
+    pending = connection.pending_reply()
+
+    def on_document(document: IndexesDocument) -> None:
+        pending.fill(replies.json(msgspec.to_builtins(document)))
+
+    if change is None:
+        connection.server.store.indexes.progress(bucket, pending.unless_failed(on_document))
+    else:
+        connection.server.store.indexes.change(change, pending.unless_failed(on_document))
+
+
+def _change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
+    if action == b"DROP" and len(rest) == 1:
+        return IndexChange(bucket, drop=[_text(rest[0])])
+    kind = _TYPES.get(b"".join(rest[2:]).upper())
+    if action == b"CREATE" and len(rest) >= 2 and kind is not None:
+        return IndexChange(bucket, create=[Index(_text(rest[0]), _text(rest[1]), kind)])
+    raise CallerError("KV.INDEX takes CREATE bucket name field [TEXT|NUMBER], DROP bucket name, or LIST bucket")
+
+
+def _text(name: bytes) -> str:
+    try:
+        return name.decode()
+    except UnicodeDecodeError:
+        raise CallerError("the names of indexes and indexed fields must be UTF-8") from None
+
+
+def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
+    options = parse_options(arguments, 3, _QUERY_OPTIONS)
+    request = indexes.Query(
+        arguments[1],
+        _text(arguments[2]),
+        options.get(b"EQ"),
+        options.get(b"FROM"),
+        options.get(b"TO"),
+        b"REV" in options,
+        options.get(b"LIMIT", 100),
+        options.get(b"CURSOR", ""),
+        b"VALUES" in options,
+    )
+    server, timeout_ms = connection.server, connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
+    session = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
+    pending = connection.pending_reply()
+
+    def on_page(page: KeysPage) -> None:
+        pending.fill(_encoded(page, request.values))
+
+    session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
+
+
+def _encoded(page: KeysPage, values: bool) -> bytes:
+    entries = list(map(replies.bulk, page.keys))
+    if values:
+        entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
+    return b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries))
+
+
+COMMANDS = [
+    Command("kv.index", kv_index, 3, 6, "Create, drop or list the indexes of a bucket", ADMIN, group="kv"),
+    Command("kv.query", kv_query, 3, ANY_NUMBER, "A page of the keys that an index finds", READ, group="kv"),
+]

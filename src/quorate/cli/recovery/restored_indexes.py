@@ -1,0 +1,26 @@
+"""The indexes of a backup: create them in the cluster that it is loaded into. A backup has no index entries."""
+
+from __future__ import annotations
+
+import click
+
+from quorate.cli.connections.link import Link
+from quorate.core.errors import CallerError
+from quorate.core.indexes.declarations import IndexTable
+
+
+def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
+    """If `source` is not empty, only the indexes of this bucket, for bucket `target`.
+
+    DynamoDB's tables declare their indexes themselves, from their descriptions.
+    """
+    for bucket, indexes in table.items():
+        for index in indexes if source in (b"", bucket) else ():
+            if index.attributes:
+                continue
+            try:
+                with Link(node, password) as link:
+                    link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
+            except CallerError as error:
+                name = (target or bucket).decode(errors="replace")
+                click.echo(f"bucket {name}: index {index.name} was not created: {error}", err=True)

@@ -1,0 +1,1 @@
+"""Secondary indexes: their declarations, the terms of a record, and queries."""

@@ -1,0 +1,138 @@
+"""Indexes the records that were stored before an index was created, and removes the rows of abandoned builds.
+
+Each step reads records and writes their rows in one turn of the loop, so no other write comes between. A record that is
+still queued gets its rows with its own batch.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from quorate.core.errors import StorageError
+from quorate.core.keyspace import bucket_prefixes, prefix_end
+from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.core.ports import Space, WriteOperation
+from quorate.node.indexes.entries import BUILD_BYTES, DONE, ROWS, Build, IndexEntries
+from quorate.node.peers.steps import admission, pause, run
+from quorate.node.serving.coordinator import Coordinator
+
+log = logging.getLogger(__name__)
+
+RECORDS_PER_OPERATION: Final = 16
+"""For the admission of background work."""
+REMOVED_ROWS_MAX: Final = 256
+RETRY_MS: Final = 5_000
+
+
+class Backfill:
+    """Of one node. It runs only while there is work."""
+
+    def __init__(
+        self, coordinator: Coordinator, entries: IndexEntries, on_disk_failed: Callable[[StorageError], None]
+    ) -> None:
+        self._ports = coordinator.ports
+        self._coordinator = coordinator
+        self._entries = entries
+        self._on_disk_failed = on_disk_failed
+        self._running = self._again = self._stopped = False
+        entries.on_work = self.wake
+
+    def start(self) -> None:
+        """Raises `StorageError`."""
+        if self._entries.builds or self._first_row(ROWS):
+            self.wake()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def wake(self) -> None:
+        self._again = True
+        if not self._running:
+            self._running = True
+            run(self._work(), lambda _: None)
+
+    async def _work(self) -> None:
+        await pause(self._ports, 0)
+        while self._again and not self._stopped:
+            self._again = False
+            if not await self._round():
+                self._again = True
+                await pause(self._ports, RETRY_MS)
+        self._running = False
+
+    async def _round(self) -> bool:
+        """Advance all builds in turn, so that a large bucket does not delay a small one. False: try again later."""
+        failed: list[Build] = []
+        while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
+            for build in builds:
+                if not await self._turn(SCAN_CHUNK_RECORDS):
+                    return False
+                try:
+                    if self._entries.builds.get(build.index.id) is build:
+                        self._advance(build)
+                except StorageError as error:
+                    log.error("cannot build index '%s' of bucket %r yet: %s", build.index.name, build.bucket, error)
+                    self._coordinator.storage.pages.restore(error)
+                    failed.append(build)
+        try:
+            return await self._remove_abandoned() and not failed
+        except StorageError as error:
+            log.error("cannot remove the entries of a dropped index: %s", error)
+            return False
+
+    async def _turn(self, records: int) -> bool:
+        """Wait for admission. False if this node must not write."""
+        await admission(self._ports, self._coordinator.load.background, max(1, records // RECORDS_PER_OPERATION))
+        await pause(self._ports, 0)
+        return not self._stopped and not self._coordinator.fence.reason
+
+    def _advance(self, build: Build) -> None:
+        batch: list[WriteOperation] = []
+        position, size_bytes = DONE, 0
+        for count, (key, stored) in enumerate(self._walk(build)):
+            if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                position = key
+                break
+            if stored is not None:
+                size_bytes += len(stored)
+                batch += self._entries.changes([build], key, stored)
+        self._write([*batch, build.moved_to(position)])
+        if position == DONE:
+            log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
+
+    def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
+        """The bucket's records from the build's position on, and the beginning of each partition, without a record."""
+        partitions = self._coordinator.view.ring.partitions
+        for partition in range(build.partitions_done(partitions), partitions):
+            yield max(build.position, partition.to_bytes(2, "big")), None
+            for prefix in bucket_prefixes(partition, build.bucket):
+                begin, end = max(prefix, build.position), prefix_end(prefix)
+                if begin < end:
+                    yield from self._ports.engine.scan(Space.DATA, begin, end)
+
+    async def _remove_abandoned(self) -> bool:
+        """False if it was interrupted. It gives way to a new build."""
+        start = ROWS
+        while not self._again and (row := self._first_row(start)):
+            prefix = row[: len(ROWS) + BUILD_BYTES]
+            start = prefix_end(prefix)
+            if not any(build.prefix == prefix for build in self._entries.builds.values()):
+                rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
+                self._write([(Space.META, key, None) for key in rows])
+                start = rows[-1]
+            if not await self._turn(SCAN_CHUNK_RECORDS):
+                return False
+        return True
+
+    def _first_row(self, start: bytes) -> bytes:
+        return next(iter(self._ports.engine.scan(Space.META, start, prefix_end(ROWS))), (b"", b""))[0]
+
+    def _write(self, batch: list[WriteOperation]) -> None:
+        try:
+            self._ports.engine.write(batch)
+        except StorageError as error:
+            self._on_disk_failed(error)
+            raise

@@ -1,0 +1,146 @@
+"""Collects the entries in a span of an index from the replicas of all partitions.
+
+Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
+and r of each partition must answer. So the entries include those of every write that a get would see.
+
+Rejected: asking only r replicas. That reaches nearly as many members, and one of these may have replaced a decided
+value with a proposal that is then lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.core.errors import StorageError
+from quorate.core.indexes.queries import EntriesPage, EntriesRequest, merged
+from quorate.core.keyspace import split_storage_key
+from quorate.core.limits import LIST_PAGE_KEYS_MAX, SLOTS
+from quorate.core.messages import IndexAsk, IndexReply, Message, Status
+from quorate.core.store import Failure
+from quorate.node.indexes.entries import Build, IndexEntries
+from quorate.node.peers.gather import Answers, GatherOperation
+from quorate.node.peers.steps import Wait, pause
+from quorate.node.ring.keeper import RingKeeper
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.replica import Replica
+
+ATTEMPTS_MAX: Final = 3
+RING_DELAY_MS: Final = 20
+SPARE_ENTRIES: Final = 16
+"""A member lists its share of a page and this many more."""
+BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
+
+
+class Lookup:
+    """Both sides of it, on one node."""
+
+    def __init__(self, coordinator: Coordinator, replica: Replica, rings: RingKeeper, entries: IndexEntries) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._replica = replica
+        self._rings = rings
+        self._entries = entries
+        self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
+
+    async def page(self, request: EntriesRequest) -> EntriesPage | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        clock = self._ports.clock
+        ends_ms = clock.monotonic_ms() + (request.timeout_ms or self._ports.options.request_timeout_ms)
+        for _ in range(ATTEMPTS_MAX):
+            version = self._view.version
+            # A silent member may take half of the time. The caller needs the rest to read the keys.
+            answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2))
+            failure = self._uncovered(request, answers)
+            if failure is None and version == self._view.version:
+                lists = [(answer.entries, answer.upto) for answer in answers.values()]
+                return merged(lists, request.span, request.limit)
+            is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
+            if failure is not None and version == self._view.version and not is_stale:
+                return failure
+            await pause(self._ports, RING_DELAY_MS)
+        return Failure("unavailable", "the ring kept changing during the query")
+
+    def _partitions(self, request: EntriesRequest) -> range:
+        count = self._view.ring.partitions
+        first = 0 if request.slot is None else request.slot * count // SLOTS
+        return range(count) if request.slot is None else range(first, first + 1)
+
+    def _ask(self, request: EntriesRequest, timeout_ms: int) -> Wait[Answers]:
+        view, peers, own = self._view, self._peers, self._ports.number
+        bucket, wanted = view.bucket(request.bucket), self._partitions(request)
+        asked: dict[int, list[int]] = {}
+        for partition in wanted:
+            replicas = bucket.placements[partition].replicas
+            usable = [member for member in replicas if member == own or peers.usable(member)]
+            for member in usable if len(usable) >= bucket.r else replicas:
+                asked.setdefault(member, []).append(partition)
+        stored = view.bucket_generations.live(request.bucket)
+
+        def start(resume: Callable[[Answers], None]) -> None:
+            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), resume)
+            questions: dict[int, Message] = {}
+            for member, partitions in asked.items():
+                limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
+                question = IndexAsk(
+                    gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit
+                )
+                if member == own:
+                    gather.answers[own] = self._answer(question)
+                else:
+                    questions[member] = question
+            gather.send(questions)
+
+        assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
+        return Wait(start)
+
+    def _uncovered(self, request: EntriesRequest, answers: Answers) -> Failure | None:
+        """The failure if too few replicas of a partition have listed it."""
+        bucket = self._view.bucket(request.bucket)
+        listed = {member: set(answer.partitions) for member, answer in answers.items()}
+        for partition in self._partitions(request):
+            replicas = bucket.placements[partition].replicas
+            missing = [member for member in replicas if partition not in listed.get(member, ())]
+            if missing and (request.slot is not None or len(replicas) - len(missing) < bucket.r):
+                is_building = any(member in answers and answers[member].building for member in missing)
+                text = BUILDING if is_building else f"too few replicas of partition {partition} can answer the query"
+                return self._peers.failure("unavailable", text, [] if is_building else missing)
+        return None
+
+    def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+        elif message.ring_version == self._view.version:
+            self._ports.transport.send(member, self._answer(message))
+        elif self._rings.admits(member, message, age_ms) is False:
+            self._ports.transport.send(member, IndexReply(message.id, Status.STALE_RING))
+
+    def _answer(self, question: IndexAsk) -> IndexReply:
+        build, count = self._entries.builds.get(question.index), self._view.ring.partitions
+        if build is None or not self._view.serves or self._coordinator.fence.broken:
+            return IndexReply(question.id, Status.NOT_READY)
+        try:
+            self._coordinator.storage.commits.flush()  # It may move the backfill back.
+            partitions = self._complete(build, question)
+            entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
+        except StorageError:
+            return IndexReply(question.id, Status.FENCED)
+        is_building = build.partitions_done(count) < count
+        return IndexReply(question.id, Status.OK, partitions, entries, upto if partitions else b"", is_building)
+
+    def _complete(self, build: Build, question: IndexAsk) -> list[int]:
+        """Those of the partitions for which this replica has all records, and has indexed them."""
+        bucket, filling = self._view.bucket(question.bucket), self._coordinator.filling
+        done = build.partitions_done(self._view.ring.partitions)
+        damaged = {split_storage_key(key)[:2] for key in self._coordinator.storage.trees.damaged_keys()}
+        return [
+            partition
+            for partition in question.partitions
+            if partition < done
+            and not filling.may_lack_keys(partition, bucket.scheme)
+            and not self._replica.abstains(partition, question.bucket)
+            and not ((partition, question.bucket) in damaged and bucket.placements[partition].others)
+        ]

@@ -1,0 +1,119 @@
+"""The indexes as a node offers them (`core.store.Indexes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.core.errors import CallerError, StorageError
+from quorate.core.indexes.declarations import INDEXES_LEVEL, Index, IndexChange, changed
+from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
+from quorate.core.messages import IndexProgressAsk, IndexProgressReply
+from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.store import Failure
+from quorate.node.indexes.backfill import Backfill
+from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.lookup import Lookup
+from quorate.node.peers.steps import answers, run
+from quorate.node.ring.bucket_changes import known_everywhere
+from quorate.node.ring.decisions import RingDecisions
+from quorate.node.ring.keeper import RingKeeper
+from quorate.node.ring.obstacles import no_majority
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.replica import Replica
+
+PROGRESS_TIMEOUT_MS: Final = 500
+
+Reply = Callable[[IndexesDocument | Failure], None]
+
+
+class IndexService:
+    """Of one node. The constructor raises `StorageError`."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        replica: Replica,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        on_disk_failed: Callable[[StorageError], None],
+    ) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._rings = rings
+        self._decisions = decisions
+        self._on_disk_failed = on_disk_failed
+        self._entries = IndexEntries(self._ports, self._view, coordinator.storage)
+        self._lookup = Lookup(coordinator, replica, rings, self._entries)
+        self.backfill = Backfill(coordinator, self._entries, on_disk_failed)
+        dispatch = self._peers.dispatch
+        dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
+
+    def on_ring(self) -> None:
+        try:
+            self._entries.follow_ring()
+        except StorageError as error:
+            self._on_disk_failed(error)
+
+    def declared(self, bucket: bytes) -> tuple[Index, ...]:
+        return self._view.metadata.indexes.get(bucket, ())
+
+    def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
+        run(self._lookup.page(request), reply)
+
+    def change(self, change: IndexChange, reply: Reply) -> None:
+        run(self._change(change), reply)
+
+    def progress(self, bucket: bytes, reply: Reply) -> None:
+        run(self._progress(bucket), reply)
+
+    async def _change(self, change: IndexChange) -> IndexesDocument | Failure:
+        def following(present: ClusterMetadata) -> ClusterMetadata:
+            if present.level < INDEXES_LEVEL:
+                raise CallerError(
+                    f"indexes need feature level {INDEXES_LEVEL}. Upgrade all nodes, then run `quorate level raise`"
+                )
+            ring = replace(present.ring, version=present.ring.version + 1)
+            return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
+
+        view = self._view
+        if not view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        try:
+            following(view.metadata)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        failure = await no_majority(self._ports, self._peers, self._rings) or await self._decisions.decided(following)
+        if failure is not None:
+            return failure
+        await known_everywhere(self._ports, view, self._peers, view.version)
+        return await self._progress(change.bucket)
+
+    async def _progress(self, bucket: bytes) -> IndexesDocument | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        indexes, others = self.declared(bucket), self._view.other_numbers
+        if not indexes:
+            return IndexesDocument([], [])
+        usable = [member for member in others if self._peers.usable(member)]
+        found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
+        reports = [self._partitions_done(bucket), *[answer.done for answer in found.values()]]
+        total = len(reports) * self._view.ring.partitions
+        documents = [_document(index, sum([done.get(index.id, 0) for done in reports]), total) for index in indexes]
+        return IndexesDocument(documents, self._peers.names([member for member in others if member not in found]))
+
+    def _partitions_done(self, bucket: bytes) -> dict[int, int]:
+        builds, count = self._entries.builds, self._view.ring.partitions
+        return {one.id: builds[one.id].partitions_done(count) for one in self.declared(bucket) if one.id in builds}
+
+    def _on_progress_ask(self, member: int, message: IndexProgressAsk, age_ms: float) -> None:
+        self._ports.transport.send(member, IndexProgressReply(message.id, self._partitions_done(message.bucket)))
+
+
+def _document(index: Index, done: int, total: int) -> IndexDocument:
+    field = ",".join([name for name, _ in index.attributes]) or index.field
+    kind = "dynamodb" if index.attributes else index.type
+    return IndexDocument(index.name, field, kind, "building" if done < total else "ready", 1000 * done // total / 1000)
