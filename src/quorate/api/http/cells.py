@@ -14,7 +14,6 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call, Result
-from quorate.api.http.conditions import refuse_conditions
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS, send
 from quorate.core.cells import (
@@ -104,7 +103,6 @@ async def _amount(call: Call) -> float:
 
 async def _write(call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
     """Run `operation(session, expiry_ms)`, with the expiry that `?ttl=` asks for."""
-    refuse_conditions(call)
     ttl_ms = call.options.get("ttl", BUCKET)
     return await call.perform(lambda session: operation(session, expiry_after(ttl_ms, session.now_ms())))
 

@@ -1,55 +1,107 @@
-"""Conditions of writes: `If-Match` and `If-None-Match: *`, in buckets without conflicts.
+"""Conditional writes (RFC 9110, §13), in `conflicts=none` buckets.
 
-There, the entity tag of a value is its context in quotes: whoever has read a value can replace exactly this one. A
-write whose condition is not met gets 412, with what the key holds now, so that the writer can decide again without
-another read.
+There, a value's entity tag is its context in quotes. The store checks one condition for each write: present, absent,
+or unchanged. So the first attempt uses one that implies the request's conditions. If it fails, they are evaluated on
+the value that the store returns, and the next attempt needs that value to be unchanged.
 
-Times (If-Unmodified-Since) are refused: two values may have been put within one second.
+A write whose conditions are not met gets 412 with the current value, which saves the client a read.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from aiohttp import web
 from multidict import CIMultiDict
 
 from quorate.api.http.call import Call
-from quorate.api.http.problems import PROBLEM_TYPE, Problem
+from quorate.api.http.preconditions import Tags, is_unchanged
+from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.api.http.siblings import documents_of, send
 from quorate.core.buckets import needs_serialised
-from quorate.core.causality.context import encode_context
+from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.core.errors import CallerError
 from quorate.core.record import Context
-from quorate.core.store import GetResult
-from quorate.data.keys import condition_of_context
+from quorate.core.store import GetResult, PutResult
+from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
 
-CONDITIONS: Final = ("If-Match", "If-None-Match")
-_TIMES: Final = ("If-Unmodified-Since", "If-Modified-Since")
+CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
+ATTEMPTS_MAX: Final = 8
 
 
-def condition_of(call: Call) -> tuple[int, Context | None]:
-    """The condition of a write, and the context that it is about, or that the writer has seen. Raises a `Problem`."""
-    for name in _TIMES:
-        if name in call.request.headers:
-            _refuse(f"{name} cannot tell two writes of one second apart; send If-Match with the value's ETag")
+def is_conditional(call: Call) -> bool:
+    """Raises a `Problem` if the write has conditions that cannot be checked."""
     options = call.options
-    given = [options[name] for name in CONDITIONS if name in options]
-    if not given:
-        seen: Context | None = options.get("Quorate-Context")
-        return condition_of_context(call.store, call.path["bucket"], seen), seen
-    if len(given) > 1 or "Quorate-Context" in options:
-        _refuse("If-Match, If-None-Match and Quorate-Context exclude each other on a write; send one of them")
+    if all(options.get(name) is None for name in CONDITIONS):
+        return False
+    if "Quorate-Context" in options:
+        _refuse("a write has either Quorate-Context or If-… conditions; send one of them")
     if not call.has_conditions and call.store.serves:  # Else the store refuses the write as unavailable.
         _refuse(needs_serialised(call.path["bucket"]))
-    condition, context = given[0]
-    return condition, context
+    if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
+        _refuse("a write with Quorate-Operation has either If-Match or If-None-Match; send one of them")
+    return True
 
 
-def refuse_conditions(call: Call) -> None:
-    """Raise a `Problem` if a write that takes no conditions has one."""
-    for name in (*CONDITIONS, *_TIMES):
-        if name in call.request.headers:
+async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaitable[PutResult]]) -> PutResult:
+    """Call `write` with a condition and its context. If the result is not `done`, it has the key's value."""
+    match: Tags | None = call.options.get("If-Match")
+    result = None
+    if match is None:
+        result = await write(IF_ABSENT, None)
+    elif "If-None-Match" not in call.options:
+        result = await _write_if_match(match, write)
+    if result is None:
+        found = await call.perform(lambda session: paged_reads.get_whole(session, call.key))
+        result = PutResult(found.context, 0, done=False, before=found)
+    for _ in range(ATTEMPTS_MAX):
+        if result.done or result.before is None or not _are_met(call, result.before):
+            return result
+        result = await (
+            write(IF_UNCHANGED, result.before.context) if siblings_of(result.before) else write(IF_ABSENT, None)
+        )
+    if result.done:
+        return result
+    raise overloaded("other clients keep changing the key", 0)
+
+
+async def _write_if_match(
+    match: Tags, write: Callable[[int, Context | None], Awaitable[PutResult]]
+) -> PutResult | None:
+    """Try the first tag that is a context of this key. None if there is none."""
+    if match.wildcard:
+        return await write(IF_PRESENT, None)
+    for tag in match.strong:
+        try:
+            return await write(IF_UNCHANGED, decode_context(tag.encode("latin-1")))
+        except CallerError:
+            continue
+        except Problem as problem:
+            if problem.kind != "bad-request":
+                raise
+    return None
+
+
+def _are_met(call: Call, found: GetResult) -> bool:
+    options, siblings = call.options, siblings_of(found)
+    tag = encode_context(found.context) if siblings else None
+    modified_ms = max([sibling.time >> 16 for sibling in siblings], default=0)
+    if not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
+        return False
+    return not options.get("If-None-Match", Tags()).match_weakly(tag)
+
+
+def refuse_ignored_fields(call: Call) -> None:
+    """Raise a `Problem` if a change has a header field that would limit it, but that its route does not evaluate."""
+    headers = call.request.headers
+    if "Content-Range" in headers:
+        detail = "partial writes (Content-Range) are not supported; send the whole value"
+        raise Problem("bad-request", detail, close=True, outcome="not done")
+    for name in CONDITIONS:
+        if name in headers and name not in call.options:
             _refuse(f"{name} is for writes of a whole value; read the key, and PUT it with If-Match")
 
 

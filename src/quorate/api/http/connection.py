@@ -124,7 +124,7 @@ class HttpConnection(web.RequestHandler):
         if isinstance(exc, ConnectionError):
             # The client has gone; nobody reads this.
             problem = Problem("bad-request", "the connection was lost")
-        elif isinstance(exc, LineTooLong):
+        elif isinstance(exc, LineTooLong) or (message or "").startswith("Too many headers"):
             problem = _head_too_large()
         elif status == 400:
             reason = (message or "").partition("\n")[0].rstrip(":")
@@ -201,5 +201,6 @@ def _head_too_large() -> Problem:
     return Problem(
         "head-too-large",
         f"a request line has at most {limits.HTTP_LINE_BYTES_MAX} bytes, a header field {limits.HTTP_FIELD_BYTES_MAX}, "
-        f"both together with all other fields {limits.HTTP_HEAD_BYTES_MAX}",
+        f"both together with all other fields {limits.HTTP_HEAD_BYTES_MAX}; "
+        f"a request has at most {limits.HTTP_FIELDS_MAX} fields",
     )

@@ -30,6 +30,7 @@ from aiohttp import web
 
 from quorate.api.audit import Audit
 from quorate.api.http.call import Call, answer_of, problem_answer
+from quorate.api.http.conditions import refuse_ignored_fields
 from quorate.api.http.connection import HttpConnection
 from quorate.api.http.dashboard import Asset
 from quorate.api.http.guard import CHALLENGE, Guard, credentials_in
@@ -278,6 +279,8 @@ class HttpListener(web.Server):
         call.options = parse_query(query, compiled.query)
         for parameter in compiled.headers:
             _take_header(parameter.name, request, parameter.convert, call.options)
+        if route.changes:
+            refuse_ignored_fields(call)
         try:
             return await (self._act(route, call) if need is Need.ACTION else route.handler(call))
         finally:
@@ -373,6 +376,6 @@ def _take_header(name: str, request: web.BaseRequest, convert: Callable[[bytes],
     found = request.headers.getall(name, ())
     if not found:
         return
-    if len(found) > 1 and name != "If-None-Match":
+    if len(found) > 1 and name not in ("If-Match", "If-None-Match"):
         raise CallerError(f"the header {name} is given twice")
     options[name] = convert(", ".join(found).encode("utf-8", "surrogateescape"))

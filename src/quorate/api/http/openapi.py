@@ -32,6 +32,7 @@ _HEADERS: dict[str, tuple[str, Document]] = {
     "Quorate-Context": ("The versions in this response. Send it with a write to replace them.", {"type": "string"}),
     "ETag": ("Changes whenever the response does.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
+    "Content-Range": ("The bytes that are sent, and the length of the value.", {"type": "string"}),
     "Retry-After": ("Seconds.", {"type": "integer", "minimum": 1}),
     "Vary": ("The answer depends on these headers.", {"type": "string"}),
     "Location": ("The target of the redirect.", {"type": "string"}),

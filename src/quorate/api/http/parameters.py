@@ -19,9 +19,9 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from quorate.api.arguments import cursor, integer_option, operation_id, prefix
+from quorate.api.http.preconditions import tags_of_read, tags_of_write, unix_seconds
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import decode_context
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name, check_key
 from quorate.core.limits import (
@@ -35,7 +35,6 @@ from quorate.core.limits import (
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.core.local_control import ACTIONS
-from quorate.core.record import Context
 from quorate.core.store import AGE_MAX_MS
 from quorate.data.types.cells import check_cell_name
 
@@ -141,22 +140,6 @@ def _return(text: bytes) -> str:
     if text != b"value":
         raise CallerError(f"return must be value; got '{_shown(text)}'")
     return "value"
-
-
-def _unchanged(text: bytes) -> tuple[int, Context | None]:
-    """The condition of `If-Match`."""
-    if text == b"*":
-        return IF_PRESENT, None
-    if len(text) < 2 or text[:1] != b'"' or text[-1:] != b'"':
-        raise CallerError('If-Match on a write is followed by one ETag in quotes, such as "AZKB…", or by *')
-    return IF_UNCHANGED, decode_context(text[1:-1])
-
-
-def _absent(text: bytes) -> tuple[int, Context | None]:
-    """The condition of `If-None-Match` on a write."""
-    if text != b"*":
-        raise CallerError("If-None-Match on a write is followed by *: the key must not exist")
-    return IF_ABSENT, None
 
 
 def _number(
@@ -271,13 +254,22 @@ RETRY_AGE = Parameter(
 )  # fmt: skip
 IF_MATCH = Parameter(
     "If-Match", "header",
-    "Write only if the key still has the value with this `ETag`, or with `*`: any value. Needs a "
-    "`conflicts=none` bucket, as `If-None-Match` does.",
-    {"type": "string", "maxLength": CONTEXT_TOKEN_BYTES_MAX + 2}, _unchanged,
+    "Write only if the key's value has one of these `ETag`s, or with `*`: if it has any value. Needs a "
+    "`conflicts=none` bucket, as all conditions of writes do.",
+    {"type": "string"}, tags_of_write,
 )  # fmt: skip
 IF_ABSENT_ONLY = Parameter(
-    "If-None-Match", "header", "`*`: write only if the key does not exist.", {"type": "string", "enum": ["*"]}, _absent
-)
-IF_NONE_MATCH = Parameter(
-    "If-None-Match", "header", "Answer 304 if what the key holds still has this `ETag`.", {"type": "string"}, bytes
+    "If-None-Match", "header", "Write only if the key's value has none of these `ETag`s, or with `*`: if it is absent.",
+    {"type": "string"}, tags_of_write,
+)  # fmt: skip
+IF_UNMODIFIED_SINCE = Parameter(
+    "If-Unmodified-Since", "header", "Answer 412 if the value was written after this second. `If-Match` overrides it.",
+    {"type": "string"}, unix_seconds,
+)  # fmt: skip
+READ_CONDITIONS = (
+    Parameter("If-Match", "header", "Answer 412 unless the value has this `ETag`.", {"type": "string"}, tags_of_read),
+    Parameter("If-None-Match", "header", "Answer 304 if the value has this `ETag`.", {"type": "string"}, tags_of_read),
+    IF_UNMODIFIED_SINCE,
+    Parameter("Range", "header", "Send one range of the value, such as `bytes=0-99`.", {"type": "string"}, bytes),
+    Parameter("If-Range", "header", "Ignore `Range` unless the value has this `ETag`.", {"type": "string"}, bytes),
 )

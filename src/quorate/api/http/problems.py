@@ -38,6 +38,7 @@ PROBLEMS: Final[dict[str, tuple[int, str]]] = {
     "condition-not-met": (412, "The condition of the write is not met"),
     "too-large": (413, "The body is too large"),
     "unsupported-media-type": (415, "Unsupported media type"),
+    "range-not-satisfiable": (416, "The range is outside the value"),
     "misdirected": (421, "Unknown host name"),
     "too-many-logins": (429, "Too many failed logins"),
     "head-too-large": (431, "The request's headers are too large"),

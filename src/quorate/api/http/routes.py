@@ -91,16 +91,22 @@ _ABSENT = _problem(404, "The key holds no value.", "Quorate-Context")
 _DONE = Answer(204, "Done.", headers=("Quorate-Context",))
 _UNMET = _problem(412, "The condition is not met; `siblings` has what the key holds.", "Quorate-Context")
 _GET = (*_VALUE, Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS), _ABSENT, _UNAVAILABLE, _UNKNOWN)
+_PARTIAL = (
+    Answer(206, "The range of the value.", media=("*/*",), headers=(*_VALUE_HEADERS, "Content-Range")),
+    _problem(412, "The condition is not met.", "Quorate-Context"),
+    _problem(416, "The range is outside the value.", "Content-Range"),
+)
 _WRITE = (_DONE, _UNMET, _TOO_LARGE, _ENCODED, _UNAVAILABLE, _UNKNOWN)
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
 _CELL_PATH = f"{_KEY_PATH}/cells/{{cell}}"
+_CONDITIONS = (p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
 _RETRIES = (p.OPERATION, p.RETRY_AGE)
-_WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, p.IF_MATCH, p.IF_ABSENT_ONLY)
+_WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, *_CONDITIONS)
 
 VALUES = (
     Route(
-        "GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, _GET,
-        (p.BUCKET, p.KEY, p.R, p.TIMEOUT_MS, p.IF_NONE_MATCH), group="values",
+        "GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, (*_GET, *_PARTIAL),
+        (p.BUCKET, p.KEY, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS), group="values",
     ),
     Route(
         "PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value,
@@ -109,7 +115,7 @@ VALUES = (
     ),
     Route(
         "DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, _WRITE,
-        (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, *_RETRIES, p.IF_MATCH, p.IF_ABSENT_ONLY),
+        (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, *_RETRIES, *_CONDITIONS),
         group="values",
     ),
 )  # fmt: skip

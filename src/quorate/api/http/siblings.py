@@ -22,6 +22,7 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument, timestamp
+from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
 from quorate.core.causality.context import encode_context
 from quorate.core.limits import HTTP_PIECE_BYTES
@@ -51,20 +52,41 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     headers = CIMultiDict(SAFE_HEADERS)
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
-    headers["Last-Modified"] = http_date(max([sibling.time for sibling in siblings]) >> 16)
+    modified_ms = max([sibling.time for sibling in siblings]) >> 16
+    headers["Last-Modified"] = http_date(modified_ms)
+    # The conditions of a write are about the old value, not about the one that it returns.
+    options = call.options if call.request.method in ("GET", "HEAD") else {}
     if len(siblings) > 1:
         headers["Vary"] = "Accept"
-    if _matches(call.options.get("If-None-Match"), tag):
+    elif not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
+        raise Problem("condition-not-met", "the key has another value now", {"Quorate-Context": token}, context=token)
+    if "If-None-Match" in options and options["If-None-Match"].match_weakly(tag):
         return web.Response(status=304, headers=headers)
     if len(siblings) == 1:
         headers["Content-Type"] = siblings[0].content_type.strip() or CONTENT_TYPE_DEFAULT
-        return await send(call, 200, headers, siblings[0].value)
+        return await _send_value(call, headers, siblings[0].value)
     if multipart:
         boundary = boundary_of(tag, siblings)
         headers["Content-Type"] = f"{MULTIPART_TYPE}; boundary={boundary}"
         return await send(call, 300, headers, multipart_body(siblings, boundary))
     headers["Content-Type"] = JSON_TYPE
     return await send(call, 300, headers, json_body(token, siblings))
+
+
+async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> web.StreamResponse:
+    """Send the value, or the range of it that a GET asks for. A date in If-Range is too coarse to match."""
+    headers["Accept-Ranges"] = "bytes"
+    part = None
+    if "Range" in call.options and call.request.method == "GET":
+        tag = headers["ETag"].encode()
+        part = byte_range(call.options["Range"], len(value)) if call.options.get("If-Range", tag) == tag else None
+    if part is None:
+        return await send(call, 200, headers, value)
+    if not part:
+        length = len(value)
+        raise Problem("range-not-satisfiable", f"the value has {length} bytes", {"Content-Range": f"bytes */{length}"})
+    headers["Content-Range"] = f"bytes {part.start}-{part.stop - 1}/{len(value)}"
+    return await send(call, 206, headers, value[part.start : part.stop])
 
 
 def json_body(token: str, siblings: list[Sibling]) -> bytes:
@@ -149,14 +171,6 @@ def _absent(token: str, known: bool) -> Problem:
 def _tag(token: str, siblings: list[Sibling], multipart: bool) -> str:
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
-
-
-def _matches(given: bytes | None, tag: str) -> bool:
-    """Is `tag` among those of an If-None-Match (RFC 9110, §13.1.2)? The comparison is the weak one."""
-    if given is None:
-        return False
-    tags = [part.strip().removeprefix(b"W/") for part in given.split(b",", 64)]
-    return b"*" in tags or f'"{tag}"'.encode() in tags
 
 
 def _prefers_multipart(accept: str) -> bool:

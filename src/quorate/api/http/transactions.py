@@ -11,7 +11,6 @@ from msgspec import UNSET, UnsetType
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call
-from quorate.api.http.conditions import refuse_conditions
 from quorate.api.http.documents import Name, Seconds
 from quorate.api.http.problems import Problem
 from quorate.api.http.rights import check_right
@@ -60,7 +59,6 @@ class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 async def transact(call: Call) -> web.StreamResponse:
-    refuse_conditions(call)
     document = await read_document(call, TransactionRequest, call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
     conditions = [_condition(_key(call, one), one) for one in document.conditions]
     writes = [_write(_key(call, one), one) for one in document.writes]

@@ -4,9 +4,8 @@ A put or delete without a context replaces everything that is there; with one, w
 is the context of a writer that has seen nothing: its value stands beside what is there. As on the client port, and in
 Python.
 
-Writes can have conditions in buckets without conflicts (`conditions`). Elsewhere, what they are wanted for is done with
-a context: nothing is lost that the writer has not seen. Of a GET, If-Modified-Since is ignored, since two values may
-have been put within its one second; If-None-Match does it.
+Writes can have conditions in `conflicts=none` buckets (`conditions`). If-Modified-Since is ignored, because two values
+can be written in one second, and a cache would keep the first.
 """
 
 from __future__ import annotations
@@ -17,12 +16,14 @@ from msgspec.structs import replace
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call
-from quorate.api.http.conditions import condition_of, unmet
+from quorate.api.http.conditions import is_conditional, unmet, write_if_met
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import answer
 from quorate.core.causality.context import encode_context
-from quorate.core.store import PutRequest
+from quorate.core.record import Context
+from quorate.core.store import PutRequest, PutResult
 from quorate.data import paged_reads
+from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import BUCKET
 from quorate.data.typed_values import is_typed, typed_put
 
@@ -34,29 +35,37 @@ async def get_value(call: Call) -> web.StreamResponse:
 
 
 async def put_value(call: Call) -> web.StreamResponse:
-    condition, context = condition_of(call)
+    conditional = is_conditional(call)
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
     value = await read_body(call, call.server.value_bytes_max)
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
-    request = PutRequest(*call.key, value, kind, context, ttl_ms=ttl_ms, operation=operation, condition=condition)
-    if is_typed(kind):
-        request = typed_put(request, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
-    return await _put(call, request)
+    return await _put(call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional)
 
 
 async def delete_value(call: Call) -> web.StreamResponse:
-    condition, context = condition_of(call)
+    conditional = is_conditional(call)
     if call.request.body_exists:
         await read_body(call, _NO_BODY_MAX)
     operation = call.options.get("Quorate-Operation", 0)
-    request = PutRequest(*call.key, context=context, operation=operation, delete=True, condition=condition)
-    return await _put(call, request)
+    return await _put(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
 
 
-async def _put(call: Call, request: PutRequest) -> web.StreamResponse:
-    if request.operation and "Quorate-Retry-Age" in call.options:
-        request = replace(request, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
-    result = await call.perform(lambda session: paged_reads.put(session, request))
+async def _put(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
+    typed = is_typed(request.content_type)
+
+    async def write(condition: int, context: Context | None) -> PutResult:
+        put = replace(request, condition=condition, context=context)
+        if typed:
+            put = typed_put(put, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
+        if put.operation and "Quorate-Retry-Age" in call.options:
+            put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
+        return await call.perform(lambda session: paged_reads.put(session, put))
+
+    if conditional:
+        result = await write_if_met(call, write)
+    else:
+        seen: Context | None = call.options.get("Quorate-Context")
+        result = await write(condition_of_context(call.store, request.bucket, seen), seen)
     if not result.done and result.before is not None:
         return await unmet(call, result.before)
     if "return" in call.options:
@@ -67,6 +76,6 @@ async def _put(call: Call, request: PutRequest) -> web.StreamResponse:
             pass
     token = encode_context(result.context)
     headers = {"Quorate-Context": token}
-    if call.has_conditions and not (request.delete or request.changes):
+    if call.has_conditions and not (request.delete or typed):
         headers["ETag"] = f'"{token}"'
     return web.Response(status=204, headers=headers)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.unit.http_session import KEY, Session, run
@@ -57,12 +59,10 @@ def test_writes_with_a_condition() -> None:
     "headers",
     [
         {"If-Match": "x"},
-        {"If-Match": 'W/"x"'},
-        {"If-Match": '"x", "y"'},
-        {"If-None-Match": '"x"'},
-        {"If-None-Match": "*", "If-Match": "*"},
+        {"If-None-Match": "x"},
+        {"If-Match": '"x" "y"'},
         {"If-None-Match": "*", "Quorate-Context": ""},
-        {"If-Unmodified-Since": "Tue, 14 Nov 2023 22:13:20 GMT"},
+        {"Content-Range": "bytes 2-5/10"},
     ],
 )
 def test_conditions_that_make_no_sense_are_refused(headers: dict[str, str]) -> None:
@@ -70,5 +70,63 @@ def test_conditions_that_make_no_sense_are_refused(headers: dict[str, str]) -> N
         http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
         assert (await http.ask("PUT", KEY, b"milk", headers)).status == 400
         assert http.store.requests == []
+
+    run(story)
+
+
+PAST, FUTURE = "Thu, 01 Jan 1970 00:00:00 GMT", "Sat, 01 Jan 2150 00:00:00 GMT"
+
+
+@pytest.mark.parametrize(
+    ("headers", "read", "write"),
+    [
+        ({"If-Match": '"x", OLD, NOW'}, 200, 204),
+        ({"If-Match": 'OLD, "x"'}, 412, 412),
+        ({"If-Match": "OTHER"}, 412, 412),
+        ({"If-Match": "W/NOW"}, 412, 412),
+        ({"If-None-Match": "OLD"}, 200, 204),
+        ({"If-None-Match": "OLD, W/NOW"}, 304, 412),
+        ({"If-Match": "*", "If-None-Match": "OLD"}, 200, 204),
+        ({"If-Match": "*", "If-None-Match": "*"}, 304, 412),
+        ({"If-Match": "NOW", "If-Unmodified-Since": PAST}, 200, 204),
+        ({"If-Unmodified-Since": PAST}, 412, 412),
+        ({"If-Unmodified-Since": FUTURE}, 200, 204),
+        ({"If-Unmodified-Since": "yesterday", "If-Modified-Since": FUTURE}, 200, 204),
+    ],
+)
+def test_conditions_follow_rfc_9110(headers: dict[str, str], read: int, write: int) -> None:
+    async def story(http: Session) -> None:
+        http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
+        other = (await http.ask("PUT", KEY + "2", b"tea")).headers["ETag"]
+        old, now = [(await http.put(body=b"milk")).headers["ETag"] for _ in range(2)]
+        tags = {"OLD": old, "NOW": now, "OTHER": other}
+        sent = {name: re.sub("|".join(tags), lambda word: tags[word[0]], value) for name, value in headers.items()}
+        assert (await http.ask("GET", KEY, headers=sent)).status == read
+        assert (await http.ask("PUT", KEY, b"eggs", sent)).status == write
+        assert (await http.get()).body == (b"eggs" if write == 204 else b"milk")
+
+    run(story)
+
+
+def test_a_get_serves_one_range() -> None:
+    async def story(http: Session) -> None:
+        await http.put(body=b"0123456789")
+        tag = (await http.get()).headers["ETag"]
+        for wanted, body, named in (("2-3", b"23", "2-3"), ("8-", b"89", "8-9"), ("-3", b"789", "7-9")):
+            reply = await http.get(Range=f"bytes={wanted}", If_Range=tag)
+            assert (reply.status, reply.body, reply.headers["Content-Range"]) == (206, body, f"bytes {named}/10")
+        for ignored in ({"Range": "bytes=0-1,4-5"}, {"Range": "bytes=3-2"}, {"Range": "bytes=0-1", "If-Range": '"x"'}):
+            assert (await http.ask("GET", KEY, headers=ignored)).body == b"0123456789"
+        beyond = await http.get(Range="bytes=10-")
+        assert (beyond.status, beyond.headers["Content-Range"]) == (416, "bytes */10")
+
+    run(story)
+
+
+def test_changes_that_cannot_check_a_condition_refuse_it() -> None:
+    async def story(http: Session) -> None:
+        headers = {"If-Match": '"x"', "Content-Type": "application/json"}
+        assert (await http.ask("PUT", "/v1/buckets/carts", b'{"ttl": 5}', headers)).status == 400
+        assert (await http.ask("GET", KEY, headers={f"X{number}": "1" for number in range(70)})).status == 431
 
     run(story)

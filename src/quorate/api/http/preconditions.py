@@ -1,0 +1,75 @@
+"""The header fields of conditional and partial requests (RFC 9110, §13 and §14), without IO."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from typing import Final, NamedTuple
+
+from quorate.core.errors import CallerError
+
+TAGS_MAX: Final = 64
+_TAG: Final = r'(W/)?"([^"\x00-\x20\x7f]*)"'
+_TAG_LIST: Final = re.compile(rf"[ \t,]*(?:{_TAG}[ \t]*(?:,[ \t,]*|$))*")
+_RANGE: Final = re.compile(r"bytes=[ \t]*([0-9]{0,30})-([0-9]{0,30})[ \t]*", re.IGNORECASE)
+
+
+class Tags(NamedTuple):
+    """The value of If-Match or If-None-Match."""
+
+    strong: tuple[str, ...] = ()
+    weak: tuple[str, ...] = ()
+    wildcard: bool = False
+
+    def match_strongly(self, tag: str | None) -> bool:
+        """`tag` is None if the key does not exist."""
+        return tag is not None and (self.wildcard or tag in self.strong)
+
+    def match_weakly(self, tag: str | None) -> bool:
+        return self.match_strongly(tag) or tag in self.weak
+
+
+def tags_of_read(field: bytes) -> Tags:
+    """Malformed tags match nothing."""
+    text = field.decode("latin-1").strip()
+    found = re.findall(_TAG, text)[:TAGS_MAX]
+    strong, weak = [tag for mark, tag in found if not mark], [tag for mark, tag in found if mark]
+    return Tags(tuple(strong), tuple(weak), text == "*")
+
+
+def tags_of_write(field: bytes) -> Tags:
+    """Raises `CallerError` if the field is malformed: a tag that matches nothing could let the write pass."""
+    tags, text = tags_of_read(field), field.decode("latin-1")
+    if not tags.wildcard and not (0 < text.count('"') <= 2 * TAGS_MAX and _TAG_LIST.fullmatch(text)):
+        raise CallerError(f'If-Match and If-None-Match take * or up to {TAGS_MAX} ETags in quotes, such as "AZKB…"')
+    return tags
+
+
+def unix_seconds(field: bytes) -> int | None:
+    """None if the field is not a date. It must then be ignored."""
+    try:
+        date = parsedate_to_datetime(field.decode("latin-1"))
+        return int((date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp())
+    except (ValueError, OverflowError):
+        return None
+
+
+def is_unchanged(match: Tags | None, since_s: int | None, tag: str | None, modified_ms: int) -> bool:
+    """Evaluate If-Match, or without it If-Unmodified-Since."""
+    if match is not None:
+        return match.match_strongly(tag)
+    return since_s is None or tag is None or modified_ms // 1000 <= since_s
+
+
+def byte_range(field: bytes, length: int) -> range | None:
+    """The bytes that a Range field selects, which may be none. None: ignore the field, as for several ranges."""
+    found = _RANGE.fullmatch(field.decode("latin-1"))
+    if found is None or not any(found.groups()):
+        return None
+    first, last = found.groups()
+    if not first:
+        return range(max(0, length - int(last)), length) if length or not int(last) else None
+    if last and int(last) < int(first):
+        return None
+    return range(min(int(first), length), min(length, int(last) + 1) if last else length)
