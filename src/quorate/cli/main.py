@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import difflib
 import importlib
+import io
 import json
 import sys
 from typing import Any, NoReturn
@@ -22,6 +23,7 @@ from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, Ended, exit_code
 from quorate.core.errors import QuorateError
+from quorate.core.plain_text import printable
 
 GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {
@@ -147,7 +149,9 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Exit as end:
         return end.exit_code
     except click.ClickException as error:
-        error.show()
+        shown = io.StringIO()
+        error.show(shown)
+        click.echo(printable(shown.getvalue()), nl=False, err=True)
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
         click.echo("interrupted", err=True)
@@ -169,7 +173,7 @@ def report(error: QuorateError, as_json: bool) -> None:
         click.echo(json.dumps({"error": str(error), "kind": kind, "exit_code": exit_code(error)}), err=True)
     else:
         click.secho("error: ", fg="red", bold=True, nl=False, err=True)
-        click.echo(str(error), err=True)
+        click.echo(printable(str(error)), err=True)
 
 
 def _reader_went_away() -> int:

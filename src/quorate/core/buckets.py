@@ -21,6 +21,7 @@ from msgspec import UNSET, UnsetType
 
 from quorate.core.errors import CallerError
 from quorate.core.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
+from quorate.core.plain_text import operands
 
 Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
@@ -271,14 +272,14 @@ def needs_serialised(
     return (
         f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. Such a bucket fails requests "
         "unless a majority of the replicas is reachable. For all buckets of a new cluster, give --conflicts none to "
-        f"quorate up or quorate start. For this bucket: quorate bucket set {name} conflicts=none"
+        f"quorate up or quorate start. For this bucket: quorate bucket set {operands(bucket)} conflicts=none"
     )
 
 
 def is_read_only(bucket: bytes) -> str:
     """The error for a write to a read-only bucket, with the remedy."""
     name = bucket.decode(errors="backslashreplace")
-    return f"bucket '{name}' is read-only. To change it: quorate bucket set {name} read_only=false"
+    return f"bucket '{name}' is read-only. To change it: quorate bucket set {operands(bucket)} read_only=false"
 
 
 def majority(n: int) -> int:

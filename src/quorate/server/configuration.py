@@ -30,6 +30,7 @@ from quorate.core.limits import (
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
 )
+from quorate.core.saved_text import saved_text
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.settings.cache_memory import CACHE_BYTES_MIN
@@ -228,7 +229,7 @@ def check_grace(grace_s: int) -> None:
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(saved_text(path.read_bytes()))
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
     except UnicodeDecodeError:

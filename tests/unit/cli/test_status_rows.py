@@ -27,9 +27,13 @@ SILENT: dict[str, Any] = {"name": "n1.2", "host": "h", "tokens": 8, "client_addr
                           "report": {"state": "unreachable", "reason": "no connection"}}  # fmt: skip
 
 
+def texts(*arguments: Any) -> list[str]:
+    return [str(cell) for cell in status_row(*arguments)]
+
+
 def cells(*arguments: Any) -> dict[str, str]:
     """Column → cell."""
-    return dict(zip(COLUMNS, status_row(*arguments), strict=True))
+    return dict(zip(COLUMNS, texts(*arguments), strict=True))
 
 
 def requests(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
@@ -38,13 +42,13 @@ def requests(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
 
 
 def test_a_node_by_itself_is_shown_as_it_is() -> None:
-    assert status_row("n1", [member("n1", 7401, **requests(5, 1, 0.5))], {"n1": opinion()}, 32) == [
-        "n1", "[green]up[/]", "[green]up[/], 0.5 ms", "50%", "3", "2", "0.5", "0.5", "25.0%", "6", "6", "1 of 10",
+    assert texts("n1", [member("n1", 7401, **requests(5, 1, 0.5))], {"n1": opinion()}, 32) == [
+        "n1", "up", "up, 0.5 ms", "50%", "3", "2", "0.5", "0.5", "25.0%", "6", "6", "1 of 10",
         "all within 5 s", "1.7 min", "50/s", "127.0.0.1:7401",
     ]  # fmt: skip
     assert cells("n1", [member("n1", 7401)], {}, 32)["seen as"] == "itself"
-    assert status_row("n1.2", [SILENT], {"n1.2": opinion("down", 0)}, 32) == [
-        "n1.2", "[red]unreachable[/]", "[red]down[/]", *("–",) * 5, "25.0%", *("–",) * 6, "127.0.0.1:7402"
+    assert texts("n1.2", [SILENT], {"n1.2": opinion("down", 0)}, 32) == [
+        "n1.2", "unreachable", "down", *("–",) * 5, "25.0%", *("–",) * 6, "127.0.0.1:7402"
     ]  # fmt: skip
 
 
@@ -58,8 +62,8 @@ def test_of_several_workers_shares_are_summed_and_the_worst_counts() -> None:
         ),
     ]  # fmt: skip
     opinions = {"n1.1": opinion(), "n1.2": opinion(latency_ms=2.0)}
-    assert status_row("n1", workers, opinions, 32) == [
-        "n1", "[green]up[/] (2 of 2)", "[green]up[/], 2.0 ms", "20%", "6", "2", "2", "2", "50.0%", "9", "9", "5 of 20",
+    assert texts("n1", workers, opinions, 32) == [
+        "n1", "up (2 of 2)", "up, 2.0 ms", "20%", "6", "2", "2", "2", "50.0%", "9", "9", "5 of 20",
         "all within 1.5 min", "30 s", "100/s", "127.0.0.1:7401-7402",
     ]  # fmt: skip
     workers[1]["report"]["anti_entropy"] = {"all_compared_within_s": None, "compared": 1, "partitions": 8}
@@ -73,7 +77,7 @@ def test_of_several_workers_shares_are_summed_and_the_worst_counts() -> None:
 def test_a_worker_that_is_gone_is_not_hidden_by_its_siblings() -> None:
     opinions = {"n1.2": opinion("down", 0)}
     found = cells("n1", [member("n1.1", 7401), SILENT], opinions, 32)
-    assert (found["state"], found["seen as"]) == ("[red]unreachable[/] (1 of 2 up)", "itself, [red]down[/]")
+    assert (found["state"], found["seen as"]) == ("unreachable (1 of 2 up)", "itself, down")
     assert (found["clients"], found["owns"]) == ("127.0.0.1:7401-7402", "50.0%")
     assert found["hints"] == "3", "of those that say anything"
 

@@ -13,6 +13,7 @@ import socket
 from msgspec.structs import replace
 
 from quorate.core.messages import CandidacyReply
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.metadata import of_value, without_secrets
 from quorate.core.wire.address import split_address
 
@@ -32,7 +33,8 @@ async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:
     text = (
         f"{member.name} is a member at {member.peer_address}, and this node connects from {asking}. Start it there, or"
         " start it with --cluster FILE, a copy of a running member's cluster.json. To use another machine instead,"
-        f" start a new node there with another --name, and run `quorate replace {member.name} --by NAME --stopped`"
+        " start a new node there with another --name, and run"
+        f" `quorate replace {shell_word(member.name)} --by NAME --stopped`"
     )
     return replace(reply, ring=without_secrets(reply.ring), returns_as="", waits_for=text)
 

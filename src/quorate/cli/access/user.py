@@ -19,6 +19,8 @@ from quorate.cli.common.options import node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import show_document
 from quorate.core.errors import CallerError
+from quorate.core.plain_text import printable
+from quorate.core.saved_text import saved_text
 from quorate.core.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
 from quorate.server.directory.json_files import reason
 
@@ -173,7 +175,7 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
         chosen: str = click.prompt(f"New password of {name}", hide_input=True, confirmation_prompt=True, err=True)
     elif file is not None:
         try:
-            chosen = file.read_text(encoding="utf-8").partition("\n")[0]
+            chosen = saved_text(file.read_bytes()).partition("\n")[0]
         except (OSError, UnicodeDecodeError) as error:
             cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
             raise CallerError(f"cannot read the password from {file}: {cause}") from None
@@ -203,4 +205,4 @@ def _print_all(document: dict[str, Any]) -> None:
         rights = ["admin"] if user["admin"] else []
         rights += [f"{right} {' '.join(user[right])}" for right in ("read", "write") if user[right]]
         changing = "  (an old password is still valid)" if user["passwords"] > 1 else ""
-        click.echo(f"{name}  {', '.join(rights) or 'no rights'}{changing}")
+        click.echo(printable(f"{name}  {', '.join(rights) or 'no rights'}{changing}"))

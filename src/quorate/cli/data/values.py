@@ -22,6 +22,7 @@ from quorate.core.buckets import TTL_S_MAX
 from quorate.core.errors import CallerError, ConditionNotMet
 from quorate.core.keyspace import canonical_name, check_tag, split_name
 from quorate.core.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
+from quorate.core.plain_text import operands, printable, printable_json, printable_line
 
 TEXT_TYPE = "text/plain; charset=utf-8"
 
@@ -116,17 +117,17 @@ def get_command(
 ) -> None:
     """Print the value of KEY.
 
-    If there are several concurrent ones, print all of them with their context as JSON and exit with 3.
+    If there are several concurrent ones, print all of them with their context as JSON and exit with 3. On a terminal,
+    control characters are shown as escapes. A file or pipe gets the exact bytes.
     """
     with Link(node, password, patience_ms=timeout_ms) as link:
         context, rows = _get(link, _name(bucket, key), r, timeout_ms)
     if len(rows) > 1:
         siblings = [sibling_fields(row) for row in rows]
         _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings})
-        click.echo(
-            f"{len(rows)} concurrent values; settle them with: quorate put {bucket} {key} MERGED --context CONTEXT",
-            err=True,
-        )
+        words = operands(bucket, key, "MERGED")
+        words = f"--context CONTEXT {words}" if words.startswith("-- ") else f"{words} --context CONTEXT"
+        click.echo(f"{len(rows)} concurrent values; settle them with: quorate put {words}", err=True)
         raise Ended(SIBLINGS)
     if not rows:
         if as_json:
@@ -135,9 +136,7 @@ def get_command(
     if as_json:
         _print_json({"bucket": bucket, "key": key, "context": context, **sibling_fields(rows[0])})
         return
-    write_bytes(rows[0][0])
-    if sys.stdout.isatty():
-        click.echo()
+    write_bytes(printable(rows[0][0]).encode() + b"\n" if sys.stdout.isatty() else rows[0][0])
 
 
 @click.command(
@@ -284,7 +283,9 @@ def _guess_type(body: bytes, source: IO[bytes] | None) -> str:
 
 
 def _key_line(key: bytes, as_json: bool) -> bytes:
-    return json.dumps(key_fields(key), ensure_ascii=False).encode() + b"\n" if as_json else key + b"\n"
+    if as_json:
+        return printable_json(json.dumps(key_fields(key), ensure_ascii=False)).encode() + b"\n"
+    return (printable_line(key).encode() if sys.stdout.isatty() else key) + b"\n"
 
 
 def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: bool) -> None:
@@ -300,4 +301,4 @@ def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: boo
 
 
 def _print_json(document: Any) -> None:
-    write_bytes(json.dumps(document, ensure_ascii=False, indent=1).encode("utf-8", "surrogateescape") + b"\n")
+    write_bytes(printable_json(json.dumps(document, ensure_ascii=False, indent=1)).encode() + b"\n")

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from rich.text import Text
+
 from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.tables import coloured_state, duration_text
 from quorate.core.ring.workers import by_host
@@ -34,7 +36,9 @@ def is_healthy(members: list[Document], opinions: Mapping[str, Document]) -> boo
     return all(each["state"] == "up" for each in [*seen, *(member["report"] for member in members)])
 
 
-def status_row(name: str, members: list[Document], opinions: Mapping[str, Document], partitions: int) -> list[str]:
+def status_row(
+    name: str, members: list[Document], opinions: Mapping[str, Document], partitions: int
+) -> list[str | Text]:
     """The cells of `COLUMNS`: what `members` report about themselves, and how the asked node sees them (of itself it
     has no opinion)."""
     reports = [member["report"] for member in members]
@@ -83,7 +87,7 @@ def _told(reports: list[Document], field: str) -> list[Any]:
     return [report[field] for report in reports if report.get(field) is not None]
 
 
-def _state(reports: list[Document]) -> str:
+def _state(reports: list[Document]) -> Text:
     if len(reports) == 1:
         return coloured_state(reports[0]["state"])
     other = [report["state"] for report in reports if report["state"] != "up"]
@@ -93,16 +97,16 @@ def _state(reports: list[Document]) -> str:
     return coloured_state(other[0]) + f" ({up} of {len(reports)} up)"
 
 
-def _seen_as(opinions: list[Document | None]) -> str:
+def _seen_as(opinions: list[Document | None]) -> Text:
     """The worst that the asked node thinks of them, and how fast the slowest answers; of itself it thinks nothing."""
     others = [opinion for opinion in opinions if opinion is not None]
     itself = ["itself"] if len(others) < len(opinions) else []
     if not others:
-        return "itself"
+        return Text("itself")
     state = next((opinion["state"] for opinion in others if opinion["state"] != "up"), "up")
     latency_ms = max(opinion["latency_ms"] for opinion in others)
     latency = [f"{latency_ms:.1f} ms"] if latency_ms and state != "down" else []
-    return ", ".join([*itself, coloured_state(state), *latency])
+    return Text(", ").join([*map(Text, itself), coloured_state(state), *map(Text, latency)])
 
 
 def _in_flight(reports: list[Document]) -> str:

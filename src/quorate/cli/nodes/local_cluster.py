@@ -26,6 +26,7 @@ from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import NodeSpec
 from quorate.core.buckets import Conflicts
 from quorate.core.errors import StartupError
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.ring import Member
 from quorate.core.ring.workers import by_host, worker_name
 from quorate.core.wire.address import join_address, split_address
@@ -77,7 +78,7 @@ class LocalCluster(msgspec.Struct, frozen=True):
     def restart_command(self, member: Member) -> str:
         """What a person types to bring one node back, also one whose directory is lost."""
         membership = f"--name {member.name} --cluster {self.cluster_path}"
-        return f"{program_name()} start --data {self.data_path(member)} {membership}"
+        return f"{program_name()} start --data {shell_word(self.data_path(member))} {membership}"
 
 
 def plan_cluster(
@@ -97,9 +98,13 @@ def plan_cluster(
     """
     refuse_newer(path)
     if (path / "identity.json").exists():
-        raise StartupError(f"{path} is the data directory of one node; start it with: quorate start --data {path}")
+        raise StartupError(
+            f"{path} is the data directory of one node; start it with: quorate start --data {shell_word(path)}"
+        )
     if (path / WORKERS_FILE).exists():
-        raise StartupError(f"{path} holds the workers of one host; start them with: quorate start --data {path}")
+        raise StartupError(
+            f"{path} holds the workers of one host; start them with: quorate start --data {shell_word(path)}"
+        )
     cluster_path = path / "cluster.json"
     known = read_cluster_file(cluster_path)
     if known is None:

@@ -35,6 +35,7 @@ from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor
 from quorate.cli.output.hosts import host_lines
 from quorate.core.errors import StartupError
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.workers import worker_name
 from quorate.core.wire.address import PORT_MAX, join_address
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
@@ -158,7 +159,7 @@ class WorkerHost:
     def announce_waiting(self, children: list[Child]) -> None:
         """Print the command that joins all waiting workers, on stderr."""
         names = ", ".join(child.spec.name for child in children)
-        command = f"{program_name()} join {self.name} --node {children[0].waits_at}"
+        command = f"{program_name()} join {shell_word(self.name)} --node {children[0].waits_at}"
         self._say(f"{names}: take them all into the cluster by one plan with: {command}", "waiting")
 
     def _say(self, text: str, what: str) -> None:
@@ -321,5 +322,5 @@ def _other_number(path: Path, name: str, workers: int) -> StartupError:
     return StartupError(
         f"{path} holds the {workers} workers of {name}, and their number cannot be changed in place: leave --workers "
         "out to resume them. To have another number, start a host of another name with an empty --data, and let it "
-        f"take the place of this one: `quorate replace {name} --by NAME`"
+        f"take the place of this one: `quorate replace {shell_word(name)} --by NAME`"
     )

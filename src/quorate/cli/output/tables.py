@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.cli.output.short_names import shortened
+from quorate.core.plain_text import printable, printable_line
 
 if TYPE_CHECKING:
     from rich.table import Table
+    from rich.text import Text
 
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
@@ -35,7 +37,16 @@ def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) 
         document, ends = shortened(document)
         if ends:
             show_line(f"Names are shown without {' and '.join(ends)}")
-    as_text(document)
+    as_text(printable_document(document))
+
+
+def printable_document(document: Any) -> Any:
+    """A copy in which no text has control characters."""
+    if isinstance(document, dict):
+        return {printable_document(name): printable_document(value) for name, value in document.items()}
+    if isinstance(document, list):
+        return [printable_document(value) for value in document]
+    return printable(document) if isinstance(document, str) else document
 
 
 def screen_width() -> int | None:
@@ -58,7 +69,7 @@ def progress_bar(total: float, width: int = 40, time_left: bool = False) -> Iter
     clock = TimeRemainingColumn() if time_left else TimeElapsedColumn()
     with Progress(*columns, clock, console=Console(stderr=True)) as bar:
         task = bar.add_task("", total=total)
-        yield lambda completed, text: bar.update(task, completed=completed, description=text)
+        yield lambda completed, text: bar.update(task, completed=completed, description=printable_line(text))
 
 
 def table_of(*columns: str) -> Table:
@@ -76,7 +87,9 @@ def show_table(table: Table, by_importance: bool = False) -> None:
     """Print it on stdout. `by_importance`: if the screen is too narrow, leave out the last columns."""
     from rich.console import Console  # noqa: PLC0415
 
-    console = Console(width=screen_width() or UNLIMITED_WIDTH)
+    for column in table.columns:
+        column.header, column._cells = printable_document([column.header, list(column.cells)])
+    console = Console(width=screen_width() or UNLIMITED_WIDTH, markup=False, emoji=False)
     unlimited = console.options.update(width=UNLIMITED_WIDTH)
     hidden: list[str] = []
     while by_importance and console.measure(table, options=unlimited).maximum > console.width and table.columns[1:]:
@@ -89,7 +102,7 @@ def show_table(table: Table, by_importance: bool = False) -> None:
 def show_line(text: str, mark: str = "") -> None:
     """Print a sentence on stdout, wrapped at the words, after a `mark` in colour. Commands in `backquotes` stay in one
     piece, to be copied."""
-    text = mark + text
+    text = mark + printable(text)
     width = screen_width()
     if width is not None:
         whole = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
@@ -98,9 +111,11 @@ def show_line(text: str, mark: str = "") -> None:
     click.echo(click.style(mark, fg="yellow", bold=True) + text.removeprefix(mark))
 
 
-def coloured_state(state: str) -> str:
+def coloured_state(state: str) -> Text:
     """A node's state, in the colour of how bad it is."""
-    return f"[{_STATE_STYLES.get(state, 'yellow')}]{state}[/]"
+    from rich.text import Text  # noqa: PLC0415
+
+    return Text.assemble((printable_line(state), _STATE_STYLES.get(state, "yellow")))
 
 
 def shown(value: object) -> str:

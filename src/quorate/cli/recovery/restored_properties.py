@@ -8,7 +8,6 @@ What a bucket inherited from the defaults is set for the bucket itself if it wou
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.core.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
 from quorate.core.errors import CallerError
+from quorate.core.plain_text import operands, printable
 
 _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
@@ -81,8 +81,10 @@ def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings
     here = property_texts(present)
     others = " ".join(text for text in _texts(asdict(settings)) if text not in here)
     if others:
-        command = f"quorate bucket set {shlex.quote(name) if name else '--defaults'} {others}"
-        click.echo(f"{_title(name)}: not changed. The backup has other properties. To set them: {command}", err=True)
+        command = f"quorate bucket set {operands(name) if name else '--defaults'} {others}"
+        click.echo(
+            f"{printable(_title(name))}: not changed. The backup has other properties. To set them: {command}", err=True
+        )
 
 
 def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
@@ -97,9 +99,9 @@ def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLin
             if "becomes" in document:
                 watch_plan(link, link.question("KV.TRANSFERS"))
             if report:
-                click.echo(f"{title}: {' '.join(texts)} was set, as in the backup", err=True)
+                click.echo(f"{printable(title)}: {' '.join(texts)} was set, as in the backup", err=True)
         except CallerError as error:
-            click.echo(f"{title}: {' '.join(texts)} was not set: {error}", err=True)
+            click.echo(f"{printable(title)}: {' '.join(texts)} was not set: {error}", err=True)
 
 
 def _title(name: str) -> str:

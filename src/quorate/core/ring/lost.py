@@ -9,9 +9,9 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Sequence
 
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.regions import members_by_region
 from quorate.core.ring.ring import Member
 from quorate.core.ring.workers import by_host
@@ -23,15 +23,15 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
     regions = members_by_region(members)
     gone = [region for region, found in regions.items() if all(member.number in lost for member in found)]
     if may_plan and len(regions) > len(gone) == 1 and len(regions[gone[0]]) == len(lost):
-        return f"`quorate leave --region {shlex.quote(gone[0])} --stopped`"
+        return f"`quorate leave --region {shell_word(gone[0])} --stopped`"
     names = common_names(members, lost)
-    force = f"`quorate force {' '.join(f'--lost {name}' for name in names)}`"
+    force = f"`quorate force {' '.join(f'--lost {shell_word(name)}' for name in names)}`"
     if len(names) != 1 or not may_plan:
         return force
-    replace = f"`quorate replace {names[0]} --by NEW --stopped`"
+    replace = f"`quorate replace {shell_word(names[0])} --by NEW --stopped`"
     if shortage(members, [member for member in members if member.number not in lost], counts):
         return f"{replace}, or {force} if you have no new node"
-    return f"{replace} or `quorate leave {names[0]} --stopped`"
+    return f"{replace} or `quorate leave {shell_word(names[0])} --stopped`"
 
 
 def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:

@@ -5,11 +5,11 @@ Where there is one region before and after, nothing here has anything to say.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 
 from quorate.core.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
 from quorate.core.errors import CallerError
+from quorate.core.plain_text import operands
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.regions import (
     STABLE_QUORUMS_LEVEL,
@@ -104,7 +104,7 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         )
     if stopped:
         return
-    which = "--defaults" if name == DEFAULTS else shlex.quote(_text(name))
+    which = "--defaults" if name == DEFAULTS else operands(name)
     raise CallerError(f"{text}. First run `quorate bucket set {which} regions={target or FOLLOW}`")
 
 
@@ -130,7 +130,7 @@ def check_unnamed(region: str, table: BucketTable) -> None:
     """Raise `CallerError` if a bucket names this region, which is to get or to lose this name."""
     for name, properties in table.all_properties().items():
         if region in properties.region_names:
-            which = "--defaults" if name == DEFAULTS else shlex.quote(_text(name))
+            which = "--defaults" if name == DEFAULTS else operands(name)
             raise CallerError(
                 f"a bucket names {region} as one of its regions. First run `quorate bucket set {which}"
                 f" regions={FOLLOW}`, and name the region again afterwards"

@@ -9,13 +9,13 @@ there is of a write. What counts as a host is the label of the members: nodes an
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.core.buckets import DEFAULTS, NOTHING_SET, BucketSettings, copies_for, majority
+from quorate.core.plain_text import operands, shell_word
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import JointPlacements, Scheme
 from quorate.core.ring.metadata import ClusterMetadata
@@ -85,7 +85,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
             hosts = len({member.host for member in regions[region]})
             risk = _risk(name, now, quorum.former is not None, crowd, hosts, copies)
             if len(regions) > 1 and risk.remedy == ADD_HOST:
-                remedy = ADD_HOST.replace("--join", f"--region {shlex.quote(region)} --join") if region else ADD_HOST
+                remedy = ADD_HOST.replace("--join", f"--region {shell_word(region)} --join") if region else ADD_HOST
                 risk = replace(risk, text=f"{risk.text} in {shown_region(region)}", remedy=remedy)
             found.append(risk)
     if len(found) > RISKS_MAX:
@@ -112,7 +112,7 @@ def _shown(name: bytes) -> str | None:
 
 def _argument(name: bytes) -> str:
     """How `quorate bucket set` is told which bucket is meant."""
-    return "--defaults" if name == DEFAULTS else shlex.quote(name.decode(errors="backslashreplace"))
+    return "--defaults" if name == DEFAULTS else operands(name)
 
 
 def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:

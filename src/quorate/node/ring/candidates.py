@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from quorate.core.errors import CallerError
 from quorate.core.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
 from quorate.core.messages import Candidacy, CandidacyReply
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.metadata import without_secrets
 from quorate.core.ring.ring import Member
 from quorate.core.ring.secrets import id_of_key
@@ -92,7 +93,7 @@ class Candidates:
             known = ", ".join(candidate.name for candidate in present) or "none"
             raise CallerError(
                 f"no node called '{name}' waits to join (candidates: {known}); start it with "
-                f"`quorate start --name {name} --data DIR --join {self._own_peer_address()}`"
+                f"`quorate start --name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
             )
         return found
 

@@ -33,6 +33,7 @@ from quorate.core.membership.ring_consensus import (
 )
 from quorate.core.membership.ring_ledger import Held
 from quorate.core.membership.ring_proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.core.ring.succession import check_succession
 from quorate.core.store import Failure
@@ -322,7 +323,7 @@ class RingDecisions:
         text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or set back to an earlier state"
         if away:
             names = ", ".join(self._peers.names(away))
-            lost = " ".join(f"--lost {name}" for name in self._peers.names(away))
+            lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
             text += (
                 f", and what it has voted for may be known to {names} alone. Start {names}; if it is lost for good, run"
                 f" `quorate force {lost}`"
@@ -330,8 +331,8 @@ class RingDecisions:
         else:
             one = forgetful[-1]
             text += (
-                f". Stop {one}, run `quorate force --lost {one}`, and start {one} again, which hands over its data and"
-                " ends. Then add a new node"
+                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands"
+                " over its data and ends. Then add a new node"
             )
         return Failure("unavailable", f"nothing was changed: {text}")
 

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.core.membership.ring_consensus import majority
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.advance import held_up_by
 from quorate.core.ring.joint import JointPlacements
 from quorate.core.ring.lost import removal
@@ -114,7 +115,7 @@ def removal_of(view: ClusterView, lost: Collection[int], may_plan: bool = True) 
 
 
 def _way_out(peers: Peers, away: list[int], text: str) -> str:
-    lost = " ".join(f"--lost {name}" for name in peers.names(away))
+    lost = " ".join(f"--lost {shell_word(name)}" for name in peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
     return f"{text}. Start {them} lost for good, run `quorate force {lost}`"
 

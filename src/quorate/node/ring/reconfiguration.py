@@ -17,6 +17,7 @@ import msgspec
 from quorate.core.buckets import DEFAULTS, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.messages import StatusRequest
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import scheme_of
 from quorate.core.ring.losses import displacement_warnings, loss_warnings, losses
@@ -301,7 +302,7 @@ class Reconfiguration:
         elif change.kind == "join":
             candidates = self._candidates.called(change.node)
         else:
-            leave = f"`quorate leave {change.node}{' --stopped' if change.stopped else ''}`"
+            leave = f"`quorate leave {shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
             candidates = self._candidates.called(change.by, f". To remove {change.node}, run {leave}")
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 

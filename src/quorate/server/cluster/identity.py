@@ -26,6 +26,7 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.core.errors import StartupError
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.ring import Member
 from quorate.core.wire.address import PORT_MAX, join_address
 from quorate.server.cluster.cluster_file import (
@@ -228,7 +229,7 @@ def _found(
     if nodes:
         raise StartupError(
             f"{directory.path} holds the nodes {', '.join(nodes)} of a whole cluster; `quorate up` starts them all, "
-            f"`quorate start --data {directory.path / nodes[0]}` starts one"
+            f"`quorate start --data {shell_word(directory.path / nodes[0])}` starts one"
         )
     known_as = {member.name for member in given.ring.members} if given is not None else set()
     if directory.candidate() is not None and configuration.name not in known_as:

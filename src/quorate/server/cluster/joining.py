@@ -36,6 +36,7 @@ from quorate.core.errors import CallerError, PeerError, StartupError
 from quorate.core.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.core.membership.ring_consensus import RingValue, value_fault
 from quorate.core.messages import Candidacy, CandidacyReply
+from quorate.core.plain_text import shell_word
 from quorate.core.ring.lost import common_names
 from quorate.core.ring.metadata import of_value
 from quorate.core.ring.ring import Member
@@ -463,12 +464,13 @@ class Waiting:
         candidacy = self._application.candidacy
         up = [member for member in self._members if member.peer_address not in self._silent]
         first = min(up or self._members, key=lambda member: member.number)
-        text = f"`quorate join {candidacy.name} --node {first.client_address}`"
+        text = f"`quorate join {shell_word(candidacy.name)} --node {first.client_address}`"
         down = common_names(self._members, [member.number for member in self._members if member not in up])
         if up and len(down) == 1:
             text += (
                 f". If {down[0]}, which does not respond, is lost for good, replace it instead:"
-                f" `quorate replace {down[0]} --by {candidacy.name} --stopped --node {first.client_address}`"
+                f" `quorate replace {shell_word(down[0])} --by {shell_word(candidacy.name)} --stopped"
+                f" --node {first.client_address}`"
             )
         self._report(f"waiting to be joined to cluster {self._cluster_id}: run {text}")
         self._emit("waiting", node_id=candidacy.id, cluster_id=self._cluster_id, member=first.client_address)

@@ -23,6 +23,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from quorate.core.plain_text import printable
+
 STDOUT, STDERR = 1, 2
 REQUEST_ID = "request_id"
 """The attribute of a log record that names the request (see `extra` in `logging`)."""
@@ -117,7 +119,7 @@ class LogHandler(logging.Handler):
             text += f" (request {request_id})"
         if record.exc_info:
             text += "\n" + self._trace(record)
-        return f"{moment}.{int(record.msecs):03d}Z {record.levelname.lower():7} {self._prefix}{text}"
+        return f"{moment}.{int(record.msecs):03d}Z {record.levelname.lower():7} {self._prefix}{printable(text)}"
 
     def _json_line(self, record: logging.LogRecord) -> str:
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))

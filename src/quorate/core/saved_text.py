@@ -1,0 +1,27 @@
+"""The encodings in which editors and spreadsheets save text."""
+
+from __future__ import annotations
+
+import re
+
+_MARKS = (  # UTF-32 comes first: its little-endian mark begins with that of UTF-16.
+    (b"\xff\xfe\0\0", "utf-32"),
+    (b"\0\0\xfe\xff", "utf-32"),
+    (b"\xff\xfe", "utf-16"),
+    (b"\xfe\xff", "utf-16"),
+)
+
+
+def encoding_of(head: bytes) -> str:
+    """The encoding of a file that begins with `head`, by its byte-order mark or the zero bytes of UTF-16."""
+    for mark, encoding in _MARKS:
+        if head.startswith(mark):
+            return encoding
+    if re.match(rb"(?:[^\0]\0){2}", head):
+        return "utf-16-le"
+    return "utf-16-be" if re.match(rb"(?:\0[^\0]){2}", head) else "utf-8"
+
+
+def saved_text(data: bytes) -> str:
+    """The text of a small file as an editor shows it, with newlines as line ends. Raises `UnicodeDecodeError`."""
+    return re.sub("\r\n?", "\n", data.decode(encoding_of(data)).lstrip("\ufeff"))

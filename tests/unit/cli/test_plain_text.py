@@ -1,0 +1,50 @@
+"""Users' text stays text in terminals and in suggested commands, and saved files are read as editors show them."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+
+import pytest
+
+from quorate.cli.main import run
+from quorate.cli.output.tables import show_document, show_line, show_table, table_of
+from quorate.core.buckets import needs_serialised
+from quorate.core.plain_text import operands, printable_json
+from quorate.core.saved_text import saved_text
+
+NAMES = ["a b;c", "it's", "$HOME", "[/red]", ":smile:", "\x1b[2J", "\x9b1m", "a\nb", "\u202eabc", "\udcff", "zoë"]
+
+
+def test_a_shell_reads_suggested_words_back() -> None:
+    script = f"printf '%s\\0' {operands(*NAMES)}"
+    printed = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
+    assert printed.split(b"\0")[:-1] == [os.fsencode(name) for name in NAMES]
+    assert script.isprintable()
+    assert needs_serialised(b"-a b").endswith("bucket set -- '-a b' conflicts=none")
+
+
+def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFixture[str]) -> None:
+    table = table_of("[bold]name")
+    for name in NAMES:
+        table.add_row(name)
+        show_line(name)
+    show_table(table)
+    show_document({"names": NAMES}, False, lambda document: print(*document["names"]))
+    run(["get", "b", "k", "\x1b[2J"])
+    shown = "".join(capsys.readouterr())
+    assert shown.replace("\n", "").isprintable()
+    assert (shown.count("[/red]"), shown.count(":smile:"), shown.count("[bold]")) == (3, 3, 1)
+
+
+def test_escaped_json_is_the_same_document() -> None:
+    text = printable_json(json.dumps(NAMES, ensure_ascii=False))
+    assert text.isprintable()
+    assert json.loads(text) == NAMES
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_saved_text_is_what_the_editor_shows(encoding: str, end: str) -> None:
+    assert saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"
