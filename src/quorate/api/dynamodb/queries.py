@@ -45,7 +45,7 @@ async def query(call: Call, request: Document) -> Document:
         source: reads.Source = reads.query(call.session, table, places, reverse)
     else:
         partition_key = clauses.keys[schema.partition[0].name].values[0]
-        source = IndexQuery(call.session, table, index, partition_key, places, reverse)
+        source = IndexQuery(call.session, call.catalog.node, table, index, partition_key, places, reverse)
     return await _page(call, request, clauses, source, table, index)
 
 

@@ -23,6 +23,7 @@ from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
+from quorate.data.tables import indexes
 from quorate.data.tables.storage import load, store, transact
 
 TOKEN_BUCKET: Final = b"dynamodb"
@@ -43,7 +44,7 @@ class Catalog:
     """The tables, as one node sees them."""
 
     def __init__(self, node: Store) -> None:
-        self._node = node
+        self.node = node
         self._leases: dict[str, _Lease] = {}
         self._buckets: tuple[int, list[bytes]] = (-1, [])
         """With the version of the ring that has them."""
@@ -70,11 +71,11 @@ class Catalog:
 
     def _holds(self, session: Session, lease: _Lease, duration_ms: int) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < duration_ms
-        return is_recent and lease.generation == self._node.bucket_generation(lease.table.bucket)
+        return is_recent and lease.generation == self.node.bucket_generation(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
         """The current description."""
-        read_ms, generation = session.database.clock.monotonic_ms(), self._node.bucket_generation(bucket_of(name))
+        read_ms, generation = session.database.clock.monotonic_ms(), self.node.bucket_generation(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._leases) > _LEASES_MAX:
             self._leases.pop(name if table is None else next(iter(self._leases)), None)
@@ -87,9 +88,9 @@ class Catalog:
 
     async def read(self, session: Session, bucket: bytes) -> Table | None:
         require(session.account, Need.READ, bucket)
-        if not self._node.serves:
+        if not self.node.serves:
             raise Failed(NOT_SERVING)
-        if not self._node.bucket_properties(bucket).serialised:
+        if not self.node.bucket_properties(bucket).serialised:
             return None
         table = await load(session, (bucket, DESCRIPTION_KEY), _TABLES)
         if table is None or table.bucket == bucket:
@@ -99,9 +100,9 @@ class Catalog:
 
     def buckets(self) -> list[bytes]:
         """Those that may hold a table."""
-        version = self._node.ring().version
+        version = self.node.ring().version
         if self._buckets[0] != version:
-            self._buckets = version, sorted([one for one in self._node.buckets() if one.startswith(BUCKET_PREFIX)])
+            self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
         return self._buckets[1]
 
     async def all(self, session: Session) -> list[Table]:
@@ -112,7 +113,7 @@ class Catalog:
 
     async def create(self, session: Session, table: Table) -> None:
         require(session.account, Need.WRITE, table.bucket)
-        if self._node.serves and self._node.transactions() is None:
+        if self.node.serves and self.node.transactions() is None:
             raise invalid("Tables need feature level 2. Upgrade all nodes, and run `quorate level raise`")
         await self.prepare_bucket(session, TOKEN_BUCKET)
         await self.prepare_bucket(session, table.bucket)
@@ -123,14 +124,15 @@ class Catalog:
             await store(inside, (table.bucket, DESCRIPTION_KEY), table)
 
         await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
+        await indexes.declare(self.node, table.bucket, table)
 
     async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
         """Give a bucket `conflicts=none` as a setting of its own, unless it has that."""
         for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
-            if self._node.bucket_properties(bucket).serialised and (bucket == TOKEN_BUCKET or bucket in self.buckets()):
+            if self.node.bucket_properties(bucket).serialised and (bucket == TOKEN_BUCKET or bucket in self.buckets()):
                 return
             result = await steps.Wait[Admin | Failure](
-                lambda reply: self._node.set_bucket(bucket, {"conflicts": "none"}, reply)
+                lambda reply: self.node.set_bucket(bucket, {"conflicts": "none"}, reply)
             )
             # A refusal is temporary: the members are deciding something else.
             if isinstance(result, Failure) and (result.missing or not attempts_left):
@@ -152,6 +154,7 @@ class Catalog:
 
         table = await transact(session, [key], body)
         self._leases.pop(name, None)
+        await indexes.declare(self.node, table.bucket, None if table.deleting else table)
         return table
 
     async def delete(self, session: Session, name: str) -> Table:
@@ -171,7 +174,7 @@ class Catalog:
         """Delete all keys of a bucket whose table is marked as `deleting`. The bucket keeps its settings."""
         for _ in range(_BUCKET_ATTEMPTS):
             # The generation is read first, so a table that is created after the description was read stays.
-            delete = partial(self._node.delete_buckets, [bucket], if_live=self._node.bucket_generation(bucket))
+            delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_generation(bucket))
             table = await self.read(session, bucket)
             if table is None or not table.deleting:
                 return

@@ -1,18 +1,42 @@
-"""Queries a local or global index.
+"""Declares and queries a table's local and global indexes.
 
-An index is a function of the items, and has no keys of its own. A query reads the item collection (local) or the table
-(global), and keeps the first items in the order of the index. So an index is always consistent, and needs no backfill.
+The table's description is what counts. The replicas' indexes (`data.indexes`) only make a query fast. If one is not
+declared yet, or is being built, the query reads the item collection (local) or the table (global), and keeps the first
+items in the order of the index. So an index answers correctly from the moment that it is in the description.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
+from quorate.core import steps
+from quorate.core.indexes import declarations
+from quorate.core.indexes.queries import Span
 from quorate.core.item_keys import term_of
+from quorate.core.keyspace import prefix_end, slot_of_tag
+from quorate.core.store import Store
 from quorate.core.tables import limits
 from quorate.core.tables.table import Index, Table
 from quorate.core.tables.values import Item, Value, comparable
-from quorate.data.session import Session
+from quorate.data.indexes import hits
+from quorate.data.session import Failed, Session
 from quorate.data.tables import reads
 from quorate.data.tables.key_ranges import KeyRange
+from quorate.data.tables.storage import ITEMS, decoded
+
+
+def _declaration(index: Index) -> declarations.Index:
+    return declarations.Index(index.name, attributes=tuple([(name, kind) for name, kind in index.schema.attributes]))
+
+
+async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
+    """Have the replicas keep exactly the table's indexes. If that fails, `upkeep` tries again."""
+    wanted = [_declaration(index) for index in (table.indexes if table else ())]
+    declared = [index for index in node.indexes.declared(bucket) if index.attributes]
+    create = [index for index in wanted if not any(map(index.is_like, declared))]
+    drop = [index.name for index in declared if not any(map(index.is_like, wanted))]
+    if create or drop:
+        await steps.Wait[object](partial(node.indexes.change, declarations.IndexChange(bucket, create, drop)))
 
 
 def place_of(table: Table, index: Index | None, item: Item) -> bytes:
@@ -24,22 +48,52 @@ class IndexQuery:
     """A `reads.Source` of the items in a range of an index."""
 
     def __init__(
-        self, session: Session, table: Table, index: Index, partition_key: Value, places: KeyRange, reverse: bool
+        self,
+        session: Session,
+        node: Store,
+        table: Table,
+        index: Index,
+        partition_key: Value,
+        places: KeyRange,
+        reverse: bool,
     ) -> None:
         self._session = session
+        self._node = node
         self._table = table
         self._index = index
-        self._partition_key = partition_key
+        self._collection = table.collection_prefix(comparable(partition_key)) if index.local else b""
         self._places: KeyRange | None = places
         self._reverse = reverse
 
     async def more(self, count: int) -> list[Item] | None:
-        table, index, places = self._table, self._index, self._places
-        if places is None:
+        if self._places is None:
             return None
+        for declared in filter(_declaration(self._index).is_like, self._node.indexes.declared(self._table.bucket)):
+            try:
+                return await self._look_up(declared, self._places, min(count, limits.LISTED_ITEMS_MAX))
+            except Failed as error:
+                if error.failure.kind == "overloaded":
+                    raise
+        return await self._search(self._places, count)
+
+    async def _look_up(self, declared: declarations.Index, places: KeyRange, count: int) -> list[Item]:
+        table, prefix = self._table, places.prefix
+        span = Span(prefix + places.start, prefix + places.stop if places.stop else prefix_end(prefix), self._reverse)
+        slot = slot_of_tag(table.bucket, self._collection)
+        found = await hits(self._session, self._node, table.bucket, declared, span, count, slot)
+        if found.rest is None:
+            self._places = None
+        elif self._reverse:
+            self._places = places._replace(stop=found.rest.end[len(prefix) :])
+        else:
+            self._places = places._replace(start=found.rest.begin[len(prefix) :])
+        results = [one for key, one in zip(found.keys, found.results, strict=True) if key.startswith(table.item_prefix)]
+        return [item for result in results if (item := decoded(result, ITEMS))]
+
+    async def _search(self, places: KeyRange, count: int) -> list[Item]:
+        table, index = self._table, self._index
         if index.local:
-            collection = KeyRange(table.collection_prefix(comparable(self._partition_key)))
-            source = reads.query(self._session, table, collection)
+            source = reads.query(self._session, table, KeyRange(self._collection))
         else:
             source = reads.scan(self._session, table)
         first: list[tuple[bytes, int, Item]] = []

@@ -1,4 +1,4 @@
-"""Background work on tables: deletes expired items, counts items, and finishes interrupted deletions.
+"""Background work on tables: deletes expired items, counts items, declares indexes, and finishes deletions.
 
 Each table is the task of one reachable member. If two members take it on, no harm is done: an expiry is a conditional
 delete like any other, and so appears in the stream once.
@@ -20,7 +20,7 @@ from quorate.core.tables.values import Item, item_size
 from quorate.data.database import Database
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
-from quorate.data.tables import reads, writes
+from quorate.data.tables import indexes, reads, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Call, Constant, Path
@@ -57,6 +57,7 @@ class Upkeep:
     async def _look_after(self, session: Session, bucket: bytes) -> bool:
         """False if the bucket has no table."""
         table = await self._catalog.read(session, bucket)
+        await indexes.declare(self._node, bucket, None if table is None or table.deleting else table)
         if table is None:
             return False
         if table.deleting:

@@ -117,7 +117,7 @@ class IndexEntries:
         if self._view.metadata.indexes == self._declared:
             return
         builds = {
-            index.id: self.builds.get(index.id) or Build(bucket, index, self._new_number())
+            index.id: self.builds.get(index.id) or Build(bucket, index, self._new_number(index))
             for bucket, index in self._each_declared()
         }
         if dropped := [number for number in self.builds if number not in builds]:
@@ -128,9 +128,10 @@ class IndexEntries:
         self._storage.commits.derive = self._derive if builds else None
         self.on_work()
 
-    def _new_number(self) -> bytes:
+    def _new_number(self, index: Index) -> bytes:
         """It includes the time, because a machine that starts from a snapshot repeats its random numbers."""
-        return xxh3_64_digest(self._ports.rng.token_bytes(BUILD_BYTES), self._ports.clock.wall_ms())
+        drawn = self._ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big")
+        return xxh3_64_digest(drawn, self._ports.clock.wall_ms())
 
     def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
         """The rows that change with a batch of records. It never raises."""

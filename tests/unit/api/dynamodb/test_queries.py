@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from quorate.core.indexes.declarations import IndexChange
+from quorate.core.messages import Scan
 from tests.unit.table_cluster import Refused, TableCluster, index, item, values
 
 SORT_KEYS = {
@@ -35,8 +37,17 @@ INDEXES = {
 }
 
 
+def forget_indexes(cluster: TableCluster) -> None:
+    """As after an import: the indexes are only in the table's description."""
+    replies: list[Any] = []
+    cluster.nodes[1].indexes.change(IndexChange(b"dynamodb.things", drop=["local", "global"]), replies.append)
+    cluster.until(lambda: replies)
+    assert cluster.nodes[1].indexes.declared(b"dynamodb.things") == ()
+
+
+@pytest.mark.parametrize("declared", [True, False])
 @pytest.mark.parametrize("kind", SORT_KEYS)
-def test_a_query_equals_a_sorted_filtered_list(kind: str) -> None:
+def test_a_query_equals_a_sorted_filtered_list(kind: str, declared: bool) -> None:
     cluster, chance, order = TableCluster(1), random.Random(kind), ORDER[kind]
     cluster.create({"pk": "S", "sk": kind, "g": "S", "r": kind}, **INDEXES)
     items = [
@@ -45,7 +56,10 @@ def test_a_query_equals_a_sorted_filtered_list(kind: str) -> None:
     for one in items:
         one.update({"r": {kind: chance.choice(SORT_KEYS[kind])}} if chance.random() < 0.8 else {})
         cluster.ask("PutItem", Item=one)
-    for _ in range(60):
+    cluster.world.run(500)
+    if not declared:
+        forget_indexes(cluster)
+    for _ in range(40):
         name, partition, sort = chance.choice([(None, "pk", "sk"), ("local", "pk", "r"), ("global", "g", "r")])
         text, compare = chance.choice(list(COMPARISONS.items())[: -1 if kind == "N" else None])
         bound, forward = chance.choice(SORT_KEYS[kind]), chance.random() < 0.5
@@ -64,6 +78,22 @@ def test_a_query_equals_a_sorted_filtered_list(kind: str) -> None:
         )
         assert found == sorted(found, key=lambda one: order(one[sort][kind]), reverse=not forward)
     assert len(cluster.items(IndexName="global", Limit=2)) == sum("r" in one for one in items)
+
+
+def test_upkeep_declares_an_index_and_its_queries_then_list_no_keys(cluster: TableCluster) -> None:
+    cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
+    forget_indexes(cluster)
+    for number in range(6):
+        cluster.ask("PutItem", Item=item(pk="p", sk=number, g="ab"[number % 2], r=-number))
+    cluster.keep_up()
+    cluster.world.run(2_000)
+    cluster.sent.clear()
+    for name, partition, key, expected in (("global", "g", "a", "420"), ("local", "pk", "p", "543210")):
+        found = cluster.items("Query", IndexName=name, KeyConditionExpression=f"{partition} = :p", **values(p=key))
+        assert "".join(one["sk"]["N"] for one in found) == expected
+    assert not any(isinstance(message, Scan) for _, _, message in cluster.sent)
+    cluster.ask("DeleteTable")
+    assert cluster.nodes[2].indexes.declared(b"dynamodb.things") == ()
 
 
 def test_segments_hold_each_item_once(cluster: TableCluster) -> None:
