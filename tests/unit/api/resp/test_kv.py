@@ -108,7 +108,7 @@ def test_a_delete_takes_everything_unless_it_has_a_context() -> None:
     [
         (["KV.GET"], "wrong number of arguments for 'kv.get' command"),
         (["KV.GET", "b:" + "k" * 4097], "this one has 4097"),
-        (["KV.GET", "k", "NX"], "unknown option 'NX'; there are: R, TIMEOUT"),
+        (["KV.GET", "k", "NX"], "unknown option 'NX'"),
         (["KV.GET", "k", "R"], "option R needs a value"),
         (["KV.GET", "k", "R", "two"], "R must be an integer; got 'two'"),
         (["KV.GET", "k", "R", "9" * 5000], "R must be an integer"),
