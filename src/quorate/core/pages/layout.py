@@ -21,7 +21,7 @@ from quorate.core.generations import generation_of
 from quorate.core.pages import tree
 from quorate.core.pages.page_set import ID_BYTES, PageSet, Row
 from quorate.core.record import decode_record
-from quorate.core.record_types import Actor, Cell, Cells, Counter, Paged, Record, UnpagedValue
+from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Counter, Lifetime, Paged, Record, UnpagedValue
 
 CELL_BYTES: Final = 40
 """What a cell counts for beside its name and its value. Part of the format."""
@@ -84,6 +84,10 @@ def paged_in(cell: Cell) -> Paged:
 
 def hidden_before(record: Record, now_ms: int) -> int:
     """The HLC time before which cells of a paged record have expired; 0: none has."""
+    lifetime = record.cells[0].value
+    is_plain = len(record.cells) == 2 and all(sibling.kind == TOMBSTONE for sibling in record.siblings)
+    if is_plain and isinstance(lifetime, Lifetime) and not (lifetime.expiry_ms or lifetime.keeps_expired):
+        return 0
     cells = [
         Cell(cell.name, cell.actor, 1, paged_in(cell).oldest) if can_be_paged(cell.name) else cell
         for cell in record.cells

@@ -152,6 +152,8 @@ def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
 def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits:
     """Rewrite the pages of one level that `edits` touch. Returns the edits of the level above."""
     last_key = pages.get(root)[-1][0]
+    if len(edits) == 1 and (replaced := _replace_row(pages, root, level, edits, fanout)) is not None:
+        return replaced
     above: dict[bytes, Row | None] = {}
     waiting = sorted(edits, reverse=True)
     while waiting:
@@ -174,6 +176,20 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
         for row in _split(pages, level, rows, places, fanout):
             above[row[0]] = row
     return above
+
+
+def _replace_row(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits | None:
+    """A shortcut for the most common edit: one row changes, and its page keeps its bounds. None: it is another."""
+    ((key, row),) = edits.items()
+    rows = _page_of(pages, root, key, level)
+    at = bisect_left(rows, (key,))
+    if row is None or at == len(rows) or rows[at][0] != key:
+        return None
+    if not level and ends_page(level, row, fanout) != ends_page(level, rows[at], fanout):
+        return None
+    rows = rows.copy()
+    rows[at] = row
+    return {rows[-1][0]: pages.add(level, rows)}
 
 
 def _put(rows: Rows, key: bytes, row: Row | None) -> None:
