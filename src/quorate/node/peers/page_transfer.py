@@ -7,13 +7,14 @@ message expires meanwhile, the pages stay, and the next message about the key fi
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 
-from quorate.core.errors import StorageError
+from quorate.core.errors import PeerError, StorageError
 from quorate.core.limits import (
     COLLECTION_READ_BYTES_MAX,
     PAGE_FETCHES_MAX,
@@ -32,6 +33,8 @@ from quorate.node.peers.steps import answer, pause, run
 from quorate.node.ports import Ports
 from quorate.node.storage.pages import PageStore
 from quorate.node.view import ClusterView
+
+log: Final = logging.getLogger(__name__)
 
 _GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
 _PATIENT_MISSES: Final = 3
@@ -101,8 +104,11 @@ class PageTransfer:
         came_ms = clock.monotonic_ms()
 
         def deliver() -> None:
-            if self._disconnections.get(member) == disconnections:
-                self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
+            try:
+                if self._disconnections.get(member) == disconnections:
+                    self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
+            except PeerError as error:
+                log.warning("a message of member %d was dropped: %s", member, error)
 
         def done(fetched: bool) -> None:
             if fetched:

@@ -15,6 +15,7 @@ from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import generation_of
 from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.core.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
+from quorate.core.pages.layout import are_paged, paged_in
 from quorate.core.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.core.ring.regions import tokens_by_member
 from quorate.core.ring.risks import Risk, risks
@@ -336,7 +337,7 @@ def _describe_cells(record: Record) -> list[dict[str, Any]]:
     return [
         {
             "type": name,
-            "count": len(found),
+            "count": paged_in(found[0]).count if are_paged(found) else len(found),
             "unix_ms": max([cell.time for cell in found]) >> 16,
             "expiry_ms": generation_of(record, 0).expiry_ms,
         }

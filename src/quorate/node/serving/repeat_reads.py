@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.messages import Read, Status
+from quorate.core.pages.layout import may_be_paged
 from quorate.core.removals import overlap
 from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.node.peers.gather import Answers, ask
@@ -49,7 +50,10 @@ async def _catch_up(
     if not optional:
         reads += [_read_far(coordinator, bucket, replicas, key, read_ms) for replicas in placement.far]
     found = await together(reads)
-    await together([coordinator.storage.pages.fetched(0, key, body) for bodies, _ in found for body in bodies])
+    paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
+    await together([coordinator.storage.pages.fetched(0, key, body) for body in paged])
+    if paged and clock.monotonic_ms() > ends_ms:  # These copies may have been deleted and collected by now.
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
     try:
         for bodies, _ in found if coordinator.view.version == version else ():
             for body in bodies:

@@ -239,9 +239,11 @@ class PageStore:
             guard.written.add(page)
         if key in self.written:
             self.written[key] += len(encoded)
-        elif len(self.written) < PAGED_KEYS_NOTED_MAX:  # The collector's walk finds the others.
-            self.written[key] = len(encoded)
-            self.on_written()
+            return
+        self.written[key] = len(encoded)
+        if len(self.written) > PAGED_KEYS_NOTED_MAX:
+            del self.written[next(iter(self.written))]  # The collector's walk still finds it.
+        self.on_written()
 
     def remove(self, key: bytes, page: bytes) -> None:
         self._commits.put(page_key(key, page), None, False, _ignore, None)
