@@ -13,6 +13,7 @@ from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling, check, decode_record, encode_record
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.hints import HintStore
+from quorate.node.storage.pages import PageStore
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 homes = st.integers(1, 3)
@@ -36,6 +37,7 @@ class HintStoreMachine(RuleBasedStateMachine):
     def open(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
         self.store = HintStore(
+            pages=PageStore(self.commits, self.ports, lambda event: None),
             engine=self.engine,
             commits=self.commits,
             clock=self.ports,

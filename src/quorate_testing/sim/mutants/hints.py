@@ -66,7 +66,7 @@ def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
 
 @mutant("A second write for the same hint is lost.", ("W", "hint", "D"))
 def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> None:
-    patches.replace(hints, "_merged", lambda old, new: old)
+    patches.replace(hints, "_merged", lambda old, new, merge: old)
 
 
 @mutant(

@@ -23,8 +23,10 @@ _WHY: Final = "most seeds have one region"
 
 @mutant("With w=each, a write is acknowledged when it has been sent to the other regions.", ("W",), _CUT, _WHY)
 def other_regions_are_not_awaited(patches: Patches) -> None:
-    def send(self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None) -> None:
-        genuine(self, key, body, flags, placement)
+    def send(
+        self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, push: Any = None
+    ) -> None:
+        genuine(self, key, body, flags, placement, None, push)
         for _ in placement.far if done is not None else ():
             done(True)
 

@@ -118,8 +118,8 @@ def nothing_is_recovered_in_the_background(patches: Patches) -> None:
 
 @mutant("A restore discards all intents, also those of committed transactions.", ("backup",), STRUCK, WHY)
 def a_restore_discards_all_intents(patches: Patches) -> None:
-    def restored(key: bytes, body: bytes, body_of: Any) -> Any:
-        return genuine(key, body, lambda name: None)
+    def restored(key: bytes, body: bytes, body_of: Any, pages: Any = None) -> Any:
+        return genuine(key, body, lambda name: None, pages)
 
     genuine = patches.replace(intents, "restored", restored)
 

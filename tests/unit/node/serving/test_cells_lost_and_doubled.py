@@ -72,7 +72,7 @@ def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -
 
 
 def test_a_write_that_is_refused_leaves_what_it_had_cleared() -> None:
-    cluster = SmallCluster()
+    cluster = SmallCluster(level=1)
     change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
     results = write_side_by_side(cluster, 1, (add(b"a"),), too_large, (add(b"b"),))

@@ -11,6 +11,7 @@ from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling, decode_record, encode_record
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.hints import HintStore
+from quorate.node.storage.pages import PageStore
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 KEY = b"\x00\x01\x01bkey"
@@ -34,6 +35,7 @@ class Bench:
     def restart(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
         self.store = HintStore(
+            pages=PageStore(self.commits, self.ports, lambda event: None),
             engine=self.engine,
             commits=self.commits,
             clock=self.ports,

@@ -51,9 +51,9 @@ def test_a_script_that_is_stopped_leaves_no_edit() -> None:
 def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
 
-    def counted(next_event: Any, clock: Any, key: bytes, record: Any, ttl_ms: int, level: int) -> RegisterValue:
+    def counted(next_event: Any, clock: Any, key: bytes, record: Any, *others: Any) -> RegisterValue:
         sizes.append(0 if record is None else len(record.cells))
-        return RegisterValue(next_event, clock, key, record, ttl_ms, level)
+        return RegisterValue(next_event, clock, key, record, *others)
 
     monkeypatch.setattr("quorate.data.transactions.workspace.RegisterValue", counted)
     TransactionCluster().client(1).multi([pattern.format(at).split() for at in range(10 * CELLS_MIN)])
