@@ -20,16 +20,20 @@ from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.import_export import dynamodb_rows
+from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import marked
 from quorate.cli.import_export.exporter import Exporter
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
-from quorate.cli.import_export.rows import ExportRows, open_rows
+from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
+from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
+from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
 from quorate.cli.output.tables import progress_bar
 from quorate.core.errors import CallerError, Unavailable
+from quorate.core.plain_text import printable
 from quorate.server.directory.json_files import reason
 
-REJECTS_SHOWN_MAX = 10
+REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
 
 concurrency_option = click.option(
     "--batch", "concurrency", type=click.IntRange(1, CONCURRENCY_MAX), default=CONCURRENCY_DEFAULT, show_default=True,
@@ -45,11 +49,15 @@ patience_option = click.option(
     "import",
     epilog="\b\nExamples:\n  quorate import carts carts.jsonl\n"
     "  quorate import packages packages.jsonl --key Package\n"
-    "  quorate import people people.csv --key email --batch 128",
+    "  quorate import people people.csv --key email --batch 128\n"
+    "  quorate import redis://127.0.0.1:6379",
 )
-@click.argument("bucket")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("bucket", metavar="BUCKET FILE | URL")
+@click.argument(
+    "file", required=False, metavar="", type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
+)
 @click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
+@layout_options
 @click.option(
     "--bucket-ttl/--no-bucket-ttl", default=None,
     help="Give exported values without a lifetime the bucket's ttl.  [default: only if the export has no lifetimes, "
@@ -67,36 +75,60 @@ patience_option = click.option(
     help="File for rows that cannot be stored.  [default: FILE.rejects.jsonl]",
 )  # fmt: skip
 @node_options
-def import_command(
-    bucket: str,
-    file: Path,
-    key_field: str | None,
-    bucket_ttl: bool | None,
-    concurrency: int,
-    patience_s: float,
-    restart: bool,
-    journal_path: Path | None,
-    rejects_path: Path | None,
-    node: str,
-    password: str | None,
-    as_json: bool,
-) -> int:
-    """Load FILE into BUCKET.
+def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any) -> int:
+    """Load FILE into BUCKET, or copy the running Redis or Redis Cluster at URL.
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and lifetimes. With
-    --key, it contains JSON Lines or (by its name) CSV of another program, and each row becomes a JSON value.
-    An export of DynamoDB (DynamoDB JSON) is loaded into the table NAME if BUCKET is dynamodb.NAME.
+    --key, it contains JSON or CSV of another program, and each row becomes a JSON value. FILE may be compressed, or -
+    for standard input. An export of DynamoDB (DynamoDB JSON) is loaded into the table NAME if BUCKET is dynamodb.NAME.
+
+    URL is redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://… for TLS. The password may also be in
+    REDISCLI_AUTH. The copy is compared with Redis at the end. Run it again to copy what has changed since.
 
     A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
     interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
     """
-    name = bucket_bytes(bucket)
-    journal_path = journal_path or file.with_name(file.name + ".quorate-import")
-    rejects_path = rejects_path or file.with_name(file.name + ".rejects.jsonl")
-    patience, began, length = Patience(patience_s), time.monotonic(), file.stat().st_size
+    key_field, layout, bucket_ttl = [options.pop(name) for name in ("key_field", "layout", "bucket_ttl")]
+    settings = Settings(**options)
+    if not bucket.startswith(REDIS_SCHEMES):
+        if file is None:
+            raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
+        with open_saved(file, layout) as source:
+            rows = open_any_rows(file, source, bucket_bytes(bucket), key_field, layout)
+            return _import_rows(rows, file, source, bucket, key_field, bucket_ttl, settings, as_json)
+    if file is not None or (key_field, layout, bucket_ttl) != (None, Layout(), None):
+        raise click.UsageError("an import from Redis takes no FILE, and no options that describe one")
+    from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
-    async def run(source: BinaryIO) -> Progress:
-        rows = dynamodb_rows.open_items(source, name, key_field) or open_rows(file, source, key_field)
+    return import_redis(bucket, settings, as_json)
+
+
+def open_any_rows(file: Path, source: BinaryIO, bucket: bytes, key_field: str | None, layout: Layout) -> Rows:
+    """A reader for `source`, in whichever format it is. Raises `CallerError`."""
+    rows = dynamodb_rows.open_items(source, bucket, key_field) or open_rows(file, source, key_field, layout)
+    if isinstance(rows, CsvRows) and any(name != name.strip() for name in rows.header.columns):
+        click.echo("Spaces around column names are stored too. To remove them, add --trim", err=True)
+    return rows
+
+
+def _import_rows(
+    rows: Rows,
+    file: Path,
+    source: BinaryIO,
+    bucket: str,
+    key_field: str | None,
+    bucket_ttl: bool | None,
+    settings: Settings,
+    as_json: bool,
+) -> int:
+    node, password, concurrency, patience_s, restart, journal_path, rejects_path = settings
+    # A pipe has no folder for these files.
+    beside = file if file != STDIN and file.is_file() and str(file.parent) not in ("/dev", "/dev/fd") else Path("stdin")
+    journal_path = journal_path or beside.with_name(beside.name + ".quorate-import")
+    rejects_path = rejects_path or beside.with_name(beside.name + ".rejects.jsonl")
+    name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
+
+    async def run() -> Progress:
         if isinstance(rows, ExportRows):
             rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
@@ -109,13 +141,12 @@ def import_command(
                 await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
-            with _bar(length) as on_progress, _reporting(journal.progress):
+            with _bar(size_of(source)) as on_progress, _reporting(journal.progress):
                 sink = BucketSink(access, name)
                 await Importer(rows, sink, journal, patience, concurrency, on_progress).run()
         return journal.progress
 
-    with _opened(file) as source:
-        progress = asyncio.run(run(source))
+    progress = asyncio.run(run())
     journal_path.unlink(missing_ok=True)
     _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK
@@ -190,16 +221,6 @@ async def _export(
 
 
 @contextlib.contextmanager
-def _opened(path: Path) -> Iterator[BinaryIO]:
-    try:
-        file = path.open("rb")
-    except OSError as error:
-        raise CallerError(f"cannot read {path}: {reason(error)}") from None
-    with file:
-        yield file
-
-
-@contextlib.contextmanager
 def _written(path: Path | None) -> Iterator[BinaryIO]:
     """stdout, or a file that takes its name once it is whole. Only its owner can read it."""
     if path is None:
@@ -252,6 +273,6 @@ def _summarise(progress: Progress, seconds: float, retries: int, rejects_path: P
         with rejects_path.open("rb") as file:
             for line in islice(file, REJECTS_SHOWN_MAX):
                 row = json.loads(line)
-                click.echo(f"  line {row['line']}: {row['reason']}", err=True)
+                click.echo(f"  line {row['line']}: {printable(row['reason'])}", err=True)
         if progress.rejected > REJECTS_SHOWN_MAX:
             click.echo(f"  … and {progress.rejected - REJECTS_SHOWN_MAX} more", err=True)

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
-from quorate.cli.import_export.rows import ROW_BYTES_MAX, LineRows, Rows
+from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX, LineRows, Rows
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_key
 from quorate.core.tables import BUCKET_PREFIX
@@ -32,7 +32,7 @@ def open_items(file: BinaryIO, bucket: bytes, key_field: str | None) -> Rows | N
     """A reader for `file`. None: its first line is no item. Raises `CallerError`."""
     file.seek(0)
     try:
-        _item_on(file.readline(ROW_BYTES_MAX))
+        _item_on(file.readline(ROW_BYTES_MAX).removeprefix(BYTE_ORDER_MARK))
     except CallerError:
         return None
     if bucket.startswith(BUCKET_PREFIX):

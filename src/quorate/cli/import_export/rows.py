@@ -5,7 +5,7 @@ Between two rows, `offset` and `line` are a position from which another reader c
 
 - Export: see `export_format`.
 - JSON Lines: a row is an object on a line. Its bytes are stored as they are, so no number loses a digit.
-- CSV: the first record names the columns, and a row becomes a JSON object of texts. A quoted field may span lines. If a
+- CSV: a row becomes a JSON object of texts, with the names in the header. A quoted field may span lines. If a
   quote is never closed, its row is rejected, and reading continues on the next line: a stray quote costs one row.
 
 Rejected: `csv.DictReader` on a text file. It hides offsets, and fills or drops columns silently.
@@ -14,6 +14,8 @@ Rejected: `csv.DictReader` on a text file. It hides offsets, and fills or drops 
 from __future__ import annotations
 
 import csv
+import os
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,6 +24,7 @@ from typing import Any, BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_key
@@ -32,7 +35,10 @@ ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
 EXPORT_ROW_BYTES_MAX = 7 * RECORD_BYTES_MAX
 """JSON writes a control character in six bytes."""
 EXCERPT_CHARACTERS = 200
-_BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+DETECTED = Layout()
+_PIECE_BYTES = 1024
+_LINE_END = re.compile(rb"\r\n?|\n")
 
 csv.field_size_limit(ROW_BYTES_MAX)
 
@@ -54,8 +60,8 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
     excerpt: str
 
 
-def open_rows(path: Path, file: BinaryIO, key_field: str | None) -> Rows:
-    """A reader for `file` at `path`: an export, or CSV (by its name) or JSON Lines whose keys are in `key_field`.
+def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout = DETECTED) -> Rows:
+    """A reader for `file` at `path`: an export, or CSV or JSON Lines whose keys are in `key_field`.
 
     Raises `CallerError` if it is neither, `NewerFormat` if a newer version has exported it.
     """
@@ -70,7 +76,20 @@ def open_rows(path: Path, file: BinaryIO, key_field: str | None) -> Rows:
             f"{path} was not written by `quorate export`. To import rows of another program, name the field that "
             "contains their keys: --key FIELD"
         )
-    return (CsvRows if path.suffix.lower() == ".csv" else JsonRows)(file, key_field)
+    return CsvRows(file, key_field, layout) if is_csv(path, file, layout) else JsonRows(file, key_field)
+
+
+def is_csv(path: Path, file: BinaryIO, layout: Layout) -> bool:
+    """Decide by the options, or else by the file's name, or else by its first lines."""
+    name = re.sub(r"\.(gz|bz2|xz)$", "", path.name.lower())
+    if layout.delimiter or layout.header_line or name.endswith(".csv"):
+        return True
+    file.seek(0)
+    head = file.read(64 * 1024).replace(BYTE_ORDER_MARK, b"").strip()
+    return bool(head) and not (
+        name.endswith((".json", ".jsonl", ".ndjson"))
+        or re.search(rb'\A\[\s*[]{]|^[ \t\x1e]*\{\s*"', head, re.MULTILINE)
+    )
 
 
 class Rows(ABC):
@@ -91,7 +110,7 @@ class Rows(ABC):
         """Continue at `offset`, before which there are `line` lines."""
         self.line = line
         self._file.seek(offset)
-        if offset == 0 and self._file.read(len(_BYTE_ORDER_MARK)) != _BYTE_ORDER_MARK:
+        if offset == 0 and self._file.read(len(BYTE_ORDER_MARK)) != BYTE_ORDER_MARK:
             self._file.seek(0)
 
     @abstractmethod
@@ -115,7 +134,7 @@ class LineRows(Rows):
 
     def __iter__(self) -> Iterator[Row | Rejected]:
         while body := self._next_line():
-            if text := body.strip():
+            if text := body.removeprefix(BYTE_ORDER_MARK).strip():
                 try:
                     self._check_length(len(body))
                     yield Row(self.line, *self._parse(text))
@@ -176,22 +195,20 @@ class JsonRows(LineRows):
 
 
 class CsvRows(Rows):
-    """Comma-separated values after RFC 4180, UTF-8, with a header."""
+    """Delimited values as in RFC 4180, with a header. Empty rows and empty columns without a name are left out."""
 
-    def __init__(self, file: BinaryIO, key_field: str) -> None:
+    def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECTED) -> None:
         super().__init__(file)
         self._key_field = key_field
         self._after_first_line = (0, 0)
         self._first_line = b""
-        _, header = next(self._records(), (0, []))
-        if isinstance(header, Rejected) or not header:
-            raise CallerError("the file has no header line that names the columns")
-        self._columns = header
-        repeated = {name for name in header if header.count(name) > 1}
-        if repeated:
-            raise CallerError(f"the header names a column twice: {', '.join(sorted(repeated))}")
-        if key_field not in header:
-            raise CallerError(f"no column is named '{key_field}'; there are: {', '.join(header)}")
+        start = self.offset
+        self.header = find_header(file.read(HEAD_BYTES_MAX), key_field, layout)
+        self._columns = self.header.columns
+        self._width = max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
+        self.seek(start + self.header.size, self.header.line)
+        self._empty = self._empty_columns()
+        self.seek(start + self.header.size, self.header.line)
 
     def __iter__(self) -> Iterator[Row | Rejected]:
         for line, fields in self._records():
@@ -199,27 +216,60 @@ class CsvRows(Rows):
                 yield fields
                 continue
             try:
-                if len(fields) != len(self._columns):
-                    raise CallerError(f"{len(fields)} fields, but the header names {len(self._columns)} columns")
-                document = dict(zip(self._columns, fields, strict=True))
+                document = self._document(fields)
                 key = key_of(document, self._key_field)
                 yield Row(line, key, [Value(msgspec.json.encode(document), JSON_TYPE)])
             except CallerError as error:
-                yield Rejected(line, str(error), excerpt(",".join(fields).encode()))
+                yield Rejected(line, str(error), excerpt(self.header.delimiter.join(fields).encode()))
+
+    def _document(self, fields: list[str]) -> dict[str, str]:
+        if len(fields) < self._width or any(fields[len(self._columns) :]):
+            raise CallerError(f"{len(fields)} fields, but the header names {len(self._columns)} columns")
+        document: dict[str, str] = {}
+        for index, (name, field) in enumerate(zip(self._columns, fields, strict=False)):
+            if index not in self._empty:
+                document[f"column {index + 1}" if name in document else name] = field
+        return document
+
+    def _empty_columns(self) -> set[int]:
+        """The columns that have neither a name nor a value in any row."""
+        empty = {index for index, name in enumerate(self._columns) if not name}
+        records = self._records()
+        while empty and (record := next(records, None)):
+            if not isinstance(fields := record[1], Rejected):
+                empty -= {index for index in empty if index < len(fields) and fields[index]}
+        return empty
+
+    def _next_line(self) -> bytes:
+        """As in other files, but a carriage return alone also ends a line."""
+        line = bytearray()
+        while piece := self._file.readline(_PIECE_BYTES):
+            if piece.endswith(b"\r"):
+                piece += self._file.read(1)
+            end = _LINE_END.search(piece)
+            if len(line) < self.bytes_max:
+                line += piece[: end.end()] if end else piece
+            if end:
+                self._file.seek(end.end() - len(piece), os.SEEK_CUR)
+                break
+        self.line += bool(line)
+        return bytes(line)
 
     def _records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
         """(number of its first line, fields) of each record."""
         while True:
             line = self.line + 1
             try:
-                fields = next(csv.reader(self._lines_of_record(), strict=True), None)
+                lines, header = self._lines_of_record(), self.header
+                reader = csv.reader(lines, delimiter=header.delimiter, skipinitialspace=header.spaced, strict=True)
+                fields = next(reader, None)
             except (csv.Error, CallerError) as error:
                 self.seek(*self._after_first_line)
                 yield line, Rejected(line, str(error), excerpt(self._first_line))
                 continue
             if fields is None:
                 return
-            if fields:
+            if any(field.strip(" \t\x1a") for field in fields):
                 yield line, fields
 
     def _lines_of_record(self) -> Iterator[str]:

@@ -1,0 +1,117 @@
+"""Find the header of a CSV file, and its delimiter: the header is the row that names the key column.
+
+Rejected: `csv.Sniffer`. It guesses from the data, and a wrong guess would store wrong values.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterator
+from itertools import islice, pairwise
+from typing import NamedTuple
+
+from quorate.core.errors import CallerError
+
+HEAD_BYTES_MAX = 1024 * 1024
+TITLE_ROWS_MAX = 30
+DELIMITERS = ",;\t|"
+_SEP_LINE = re.compile(rb'"?sep=([^\r\n"\x80-\xff])"?[,;\t]*\s*', re.IGNORECASE)
+
+
+class Layout(NamedTuple):
+    """What the user has specified about a file. The rest is detected."""
+
+    encoding: str | None = None
+    delimiter: str | None = None
+    header_line: int | None = None
+    trim: bool = False
+
+
+class Header(NamedTuple):
+    columns: list[str]
+    delimiter: str
+    line: int
+    """Number of its last line."""
+    size: int
+    """Bytes from the start of the file to the first row."""
+    spaced: bool = False
+    """True if spaces after a delimiter are not part of the field."""
+
+
+def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
+    """The header in `head`, the beginning of a file. Raises `CallerError` unless there is exactly one."""
+    lines = head.splitlines(keepends=True)
+    declared = _SEP_LINE.fullmatch(lines[0]) if lines else None
+    delimiters = layout.delimiter or (declared[1].decode() if declared else DELIMITERS)
+    skipped = layout.header_line - 1 if layout.header_line else int(declared is not None)
+    count = 1 if layout.header_line else TITLE_ROWS_MAX
+    readings = [list(islice(_rows(lines, skipped, delimiter), count)) for delimiter in delimiters]
+    if not readings[0]:
+        raise CallerError("the file has no header line that names the columns")
+    first = readings[0][0]
+    if key_field in first.columns and first.delimiter == "," and not (skipped or layout.trim):
+        return _checked(first)  # Earlier releases read this file, so its names stay as they are.
+    found = [header for rows in readings if (header := _header_among(rows, key_field))]
+    if not found:
+        names = max((rows[0].columns for rows in readings if rows), key=len)
+        raise CallerError(
+            f"no column is named '{key_field}'; there are: {', '.join(names)[:500]}. Choose one with --key, or "
+            "describe the file with --delimiter and --header-line"
+        )
+    found = [header for header in found if len(header.columns) > 1] or found[:1]
+    if len(found) > 1:
+        choices = " or ".join(repr(header.delimiter) for header in found)
+        raise CallerError(f"the delimiter may be {choices}. Choose one with --delimiter")
+    return _checked(_tidied(found[0], key_field))
+
+
+def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
+    """Each row that is not empty, as if it were the header."""
+    texts = (line.decode("utf-8", "replace") for line in lines[skipped:])
+    reader = csv.reader(texts, delimiter=delimiter)
+    try:
+        for fields in reader:
+            if any(field.strip() for field in fields):
+                line = skipped + reader.line_num
+                yield Header(fields, delimiter, line, sum(map(len, lines[:line])))
+    except csv.Error:
+        return
+
+
+def _header_among(rows: list[Header], key_field: str) -> Header | None:
+    """A title has fewer cells than the header. Otherwise a row of data could pass for the header."""
+    widest = 0
+    for row in rows:
+        width = sum(bool(name.strip()) for name in row.columns)
+        if width > widest and _loose(key_field) in map(_loose, row.columns):
+            return row
+        widest = max(widest, width)
+    return None
+
+
+def _trimmed(name: str) -> str:
+    text = name.strip()
+    return text[1:-1] if text != name and len(text) > 1 and text[0] == text[-1] == '"' else text
+
+
+def _loose(name: str) -> str:
+    return re.sub(r"[\s_-]+", " ", _trimmed(name)).casefold()
+
+
+def _tidied(header: Header, key_field: str) -> Header:
+    """Trim the names, and spell that of the key column as the user did."""
+    names = [_trimmed(name) for name in header.columns]
+    if key_field not in names:
+        alike = [name for name in names if _loose(name) == _loose(key_field)]
+        if len(alike) > 1:
+            raise CallerError(f"the key may be in the column {' or '.join(alike)}. Choose one with --key")
+        names[names.index(alike[0])] = key_field
+    return header._replace(columns=names, spaced=any(name.startswith(" ") for name in header.columns[1:]))
+
+
+def _checked(header: Header) -> Header:
+    names = sorted(name for name in header.columns if name)
+    if repeated := sorted({name for name, following in pairwise(names) if name == following}):
+        raise CallerError(f"the header names a column twice: {', '.join(repeated)}")
+    return header

@@ -1,0 +1,75 @@
+"""The journal of an import from Redis: the cursors of the copy, and a file with the names of the copied keys.
+
+A name is recorded before its key is written. So a later run can delete the keys that Redis has deleted since, without
+touching keys that came from elsewhere. Both files stay after the import, for that later run.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from itertools import groupby, islice
+from operator import itemgetter
+from pathlib import Path
+
+import msgspec
+
+from quorate._platform import sync_file
+from quorate.core.errors import CallerError, StartupError
+from quorate.server.directory.json_files import read_as, reason, write_document
+
+_RESTART = "start over with --restart"
+
+
+class Position(msgspec.Struct):
+    cluster_id: str
+    run_ids: list[str]
+    database: int | None
+    cursors: dict[str, str | None] = {}
+    """By shard. None: it is copied."""
+    copied: int = 0
+    names_bytes: int = 0
+
+
+class Journal:
+    """Raises `CallerError` if `path` belongs to another import, or cannot be written."""
+
+    def __init__(self, path: Path, wanted: Position, restart: bool) -> None:
+        try:
+            found = None if restart else read_as(path, Position, "the import journal", _RESTART)
+        except StartupError as error:
+            raise CallerError(str(error)) from None
+        if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
+            raise CallerError(f"{path} records an import into another cluster, or of another database: {_RESTART}")
+        if found is not None and found.run_ids != wanted.run_ids:
+            raise CallerError(
+                f"Redis has restarted or has other primaries since the import in {path}. Check that it still has its "
+                f"data, and {_RESTART}"
+            )
+        self.path, self.position, self.resumed = path, found or wanted, found is not None
+        self._names = path.with_name(path.name + ".keys")
+        self.save()
+
+    def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
+        """Make the position durable, and add `keys` to the names."""
+        try:
+            self._names.touch(mode=0o600)
+            with self._names.open("ab") as file:
+                if file.tell() > self.position.names_bytes:
+                    os.ftruncate(file.fileno(), self.position.names_bytes)
+                file.write(b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ()))
+                file.flush()
+                sync_file(file.fileno())
+            self.position.names_bytes = self._names.stat().st_size
+            write_document(self.path, self.position)
+        except OSError as error:
+            raise CallerError(
+                f"cannot write the import journal {self.path}: {reason(error)}. Choose another file with --journal"
+            ) from None
+
+    def names(self, count: int) -> Iterator[tuple[int, list[bytes]]]:
+        """(database, keys) in batches of at most `count`."""
+        with self._names.open() as file:
+            for database, rows in groupby((line.split(" ") for line in file), itemgetter(0)):
+                while batch := list(islice(rows, count)):
+                    yield int(database), [bytes.fromhex(name) for _, name in batch]

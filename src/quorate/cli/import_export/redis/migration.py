@@ -1,0 +1,191 @@
+"""The passes of an import from Redis: copy all keys, delete those that have gone since, and compare.
+
+Redis keeps serving, so keys may change during the copy. The comparison copies a differing key again. It alone reports
+keys, so a key that was refused is tried again by each run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from itertools import cycle
+from pathlib import Path
+from typing import IO
+
+import click
+import msgspec
+
+from quorate.cli.connections.bulk_client import ClusterAccess
+from quorate.cli.connections.link import CONNECT_TIMEOUT_S
+from quorate.cli.connections.tls import encrypted
+from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export.redis.journal import Journal, Position
+from quorate.cli.import_export.redis.servers import RESHARDED, Command, Server
+from quorate.cli.import_export.redis.source import Shard, Source
+from quorate.cli.import_export.redis.transfer import Transfer
+from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
+from quorate.cli.output.json_values import key_fields
+from quorate.cli.output.tables import progress_bar
+from quorate.client.connections.credentials import login_arguments
+from quorate.core.errors import CallerError, PeerError, Unavailable
+from quorate.core.plain_text import printable_line
+from quorate.server.directory.json_files import reason
+from quorate.server.settings.addresses import parse_address
+
+KEYS_PER_REQUEST = 4
+"""Keys of a batch for each request that --batch allows."""
+STILL_DIFFERS = "the key differs after it was copied again. Stop the clients that write it, and run the import again"
+
+
+class Result(msgspec.Struct):
+    imported: int = 0
+    compared: int = 0
+    updated: int = 0
+    """Keys that the comparison copied again."""
+    deleted: int = 0
+    rejected: int = 0
+    rejects_file: str | None = None
+    seconds: float = 0
+
+
+def import_redis(url: str, settings: Settings, as_json: bool) -> int:
+    """Run the import and print its result. Returns the exit code."""
+    began = time.monotonic()
+    with closing(Source(url)) as source, ExitStack() as stack:
+        name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
+        wanted = Position(asyncio.run(_cluster_id(settings)), source.run_ids, source.database)
+        journal = Journal(settings.journal_path or Path(f"{name}.quorate-import"), wanted, settings.restart)
+        if journal.resumed:
+            click.echo(f"resuming after {journal.position.copied} keys ({journal.path})", err=True)
+        rejects_path = settings.rejects_path or Path(f"{name}.rejects.jsonl")
+        targets = {shard.database: _target(settings, shard.database) for shard in source.shards}
+        for target in targets.values():
+            stack.callback(target.close)
+        migration = _Migration(source, targets, journal, settings, stack.enter_context(_report(rejects_path)))
+        try:
+            result = migration.run()
+        except Unavailable as error:
+            raise Unavailable(f"{error}\nRun the same command again to resume") from None
+    result.seconds = round(time.monotonic() - began, 3)
+    if result.rejected:
+        result.rejects_file = str(rejects_path)
+    elif rejects_path.is_file():
+        rejects_path.unlink()
+    _summarise(result, migration.examples, as_json)
+    return ERROR if result.rejected else OK
+
+
+async def _cluster_id(settings: Settings) -> str:
+    async with ClusterAccess(settings.node, settings.password, CONNECT_TIMEOUT_S * 1000) as access:
+        return access.cluster_id
+
+
+def _target(settings: Settings, database: int) -> Server:
+    """An ordinary Redis connection, so that names mean what they will mean to the application."""
+    addresses = cycle([each.strip() for each in settings.node.split(",")])
+
+    def connect() -> socket.socket:
+        text = next(addresses)
+        address = parse_address(text, "--node")
+        return encrypted(socket.create_connection(address, CONNECT_TIMEOUT_S), address[0], text)
+
+    password = settings.password
+    greeting: list[Command] = [(b"AUTH", *map(os.fsencode, login_arguments(password)))] if password else []
+    return Server(f"Quorate at {settings.node}", connect, [*greeting, (b"SELECT", b"%d" % database)])
+
+
+def _report(path: Path) -> IO[str]:
+    try:
+        path.touch(mode=0o600)
+        return path.open("w", encoding="utf-8")
+    except OSError as error:
+        raise CallerError(f"cannot write {path}: {reason(error)}. Choose another file with --rejects") from None
+
+
+class _Migration:
+    def __init__(
+        self, source: Source, targets: dict[int, Server], journal: Journal, settings: Settings, report: IO[str]
+    ) -> None:
+        self._source = source
+        self._journal = journal
+        self._report = report
+        self._batch = settings.concurrency * KEYS_PER_REQUEST
+        self._transfers = {
+            shard: Transfer(shard, targets[shard.database], settings.patience_s) for shard in source.shards
+        }
+        self._result = Result()
+        self.examples: list[str] = []
+
+    def run(self) -> Result:
+        # A Redis may have fewer than 16 databases, and refuses to select the others.
+        shards = [shard for shard in self._source.shards if shard.keys or not shard.database]
+        total = sum(shard.keys for shard in shards)
+        with progress_bar(total, time_left=True) as show:
+            for shard in shards:
+                self._copy(shard, show)
+        self._result.imported = self._journal.position.copied
+        with progress_bar(total, time_left=True) as show:
+            self._remove_deleted(show)
+            for shard in shards:
+                self._compare(shard, show)
+        if self._source.read_slots() != self._source.slots:
+            raise PeerError(RESHARDED)
+        return self._result
+
+    def _copy(self, shard: Shard, show: Callable[[float, str], None]) -> None:
+        position, transfer = self._journal.position, self._transfers[shard]
+        name = f"{shard.address[0]}:{shard.address[1]}/{shard.database}"
+        while (cursor := position.cursors.get(name, "0")) is not None:
+            following, keys = transfer.scan(cursor, self._batch)
+            self._journal.save(shard.database, keys)
+            position.copied += len(keys) - len(transfer.copy(keys))
+            position.cursors[name] = None if following == "0" else following
+            show(position.copied, f"{position.copied} keys copied")
+        self._journal.save()
+
+    def _remove_deleted(self, show: Callable[[float, str], None]) -> None:
+        for database, keys in self._journal.names(self._batch):
+            by_shard: dict[Shard, list[bytes]] = {}
+            for key in keys:
+                by_shard.setdefault(self._source.shard_of(database, key), []).append(key)
+            self._result.deleted += sum(self._transfers[shard].remove_deleted(own) for shard, own in by_shard.items())
+            show(0, f"looking for deleted keys: {self._result.deleted} found")
+
+    def _compare(self, shard: Shard, show: Callable[[float, str], None]) -> None:
+        result, transfer, cursor = self._result, self._transfers[shard], ""
+        while cursor != "0":
+            cursor, keys = transfer.scan(cursor or "0", self._batch)
+            if changed := transfer.differing(keys):
+                self._journal.save(shard.database, changed)
+                reasons = transfer.copy(changed, persist=True)
+                reasons |= dict.fromkeys(transfer.differing([k for k in changed if k not in reasons]), STILL_DIFFERS)
+                result.updated += len(changed) - len(reasons)
+                for key, why in reasons.items():
+                    self._reject(shard.database, key, why)
+            result.compared += len(keys)
+            show(result.compared, f"{result.compared} keys compared")
+
+    def _reject(self, database: int, key: bytes, why: str) -> None:
+        self._result.rejected += 1
+        self._report.write(json.dumps({"database": database, **key_fields(key), "reason": why}) + "\n")
+        if len(self.examples) < REJECTS_SHOWN_MAX:
+            self.examples.append(f"  {printable_line(key[:200])}: {printable_line(why)}")
+
+
+def _summarise(result: Result, examples: list[str], as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(msgspec.to_builtins(result)))
+        return
+    click.echo(
+        f"compared {result.compared} keys with Redis after {result.seconds:.1f} s: {result.compared - result.rejected} "
+        f"are equal ({result.updated} were copied again, and {result.deleted} others were deleted)"
+    )
+    if result.rejected:
+        click.echo(
+            "\n".join([f"{result.rejected} keys differ. {result.rejects_file} lists them:", *examples]), err=True
+        )

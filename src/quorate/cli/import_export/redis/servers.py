@@ -1,0 +1,103 @@
+"""Pipelined connections to one database of a server that speaks RESP: a Redis, or a node of the cluster."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import hiredis
+
+from quorate.cli.connections.link import reply_error
+from quorate.client.wire.protocol import encode
+from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
+from quorate.server.directory.json_files import reason
+
+Command = Sequence[bytes]
+READ_WINDOW_BYTES = 32 * 1024
+"""Commands with large replies must fit the socket's buffer, since a node stops reading until its replies are read."""
+REPLY_TIMEOUT_S = 90.0
+_RECEIVE_BYTES = 256 * 1024
+_TEMPORARY = ("LOADING", "BUSY", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN")
+RESHARDED = "slots of the Redis Cluster have moved. When the resharding is complete, run the same command again"
+
+
+class KeyRefused(CallerError):
+    """One key cannot be copied. The others can."""
+
+
+class Server:
+    """Has two connections, so that `call` can fetch more of a key while `each` is still receiving other keys."""
+
+    def __init__(self, name: str, connect: Callable[[], socket.socket], greeting: list[Command]) -> None:
+        self.name = name
+        self._connect = connect
+        self._greeting = greeting
+        self._open: dict[str, tuple[socket.socket, hiredis.Reader]] = {}
+
+    def call(self, *words: bytes) -> Any:
+        """Raises as `checked` does."""
+        (reply,) = self._exchange("single", encode(*words), 1)
+        return self.checked(reply)
+
+    def each(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
+        """The replies, including errors, as they arrive. After an exception, `close` drops those that are left."""
+        window, count = bytearray(), 0
+        for command in commands:
+            window += encode(*command)
+            count += 1
+            if len(window) >= window_bytes:
+                yield from self._exchange("pipeline", window, count)
+                window, count = bytearray(), 0
+        if count:
+            yield from self._exchange("pipeline", window, count)
+
+    def checked(self, reply: Any) -> Any:
+        """Raises `KeyRefused`, `Unavailable` if a retry may help, or another error that ends the import."""
+        if isinstance(reply, hiredis.ReplyError):
+            raise self._error(str(reply))
+        return reply
+
+    def close(self) -> None:
+        """The next command connects again."""
+        while self._open:
+            self._open.popitem()[1][0].close()
+
+    def _error(self, text: str) -> QuorateError:
+        code = text.partition(" ")[0]
+        if code in ("MOVED", "ASK"):
+            return PeerError(RESHARDED)
+        if code in ("NOAUTH", "WRONGPASS", "NOPERM"):
+            return Forbidden(f"{self.name} refuses access: {text}")
+        error = reply_error(text)
+        if code in _TEMPORARY or isinstance(error, Unavailable | OutcomeUnknown):
+            return Unavailable(f"{self.name}: {text}")
+        return KeyRefused(str(error))
+
+    def _exchange(self, role: str, payload: bytes | bytearray, count: int) -> Iterator[Any]:
+        try:
+            if role not in self._open:
+                self._open[role] = self._connect(), hiredis.Reader()
+                self._greet(role)
+            connected, reader = self._open[role]
+            connected.settimeout(REPLY_TIMEOUT_S)
+            connected.sendall(payload)
+            for _ in range(count):
+                while (reply := reader.gets()) is False:
+                    data = connected.recv(_RECEIVE_BYTES)
+                    if not data:
+                        raise ConnectionResetError("the connection was closed")
+                    reader.feed(data)
+                yield reply
+        except OSError as error:
+            raise Unavailable(f"{self.name} does not answer: {reason(error)}") from None
+        except hiredis.ProtocolError:
+            raise PeerError(f"{self.name} does not speak the Redis protocol") from None
+
+    def _greet(self, role: str) -> None:
+        for command in self._greeting:
+            (reply,) = self._exchange(role, encode(*command), 1)
+            try:
+                self.checked(reply)
+            except KeyRefused as error:
+                raise CallerError(f"{self.name} refuses {command[0].decode()}: {error}") from None

@@ -1,0 +1,190 @@
+"""Copy and compare batches of keys. A copy starts by replacing the key, so it can be repeated after any failure."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from math import inf
+from typing import TypeVar
+
+from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
+from quorate.cli.import_export.redis import contents
+from quorate.cli.import_export.redis.contents import Content
+from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
+from quorate.cli.import_export.redis.source import Shard
+from quorate.core.databases import BUCKETS
+from quorate.core.errors import Unavailable
+from quorate.core.limits import MIB
+
+WRITE_BYTES_MAX = 2 * MIB
+WRITE_COMMANDS_MAX = 512
+ESTIMATED_EXPIRY_ERROR_MS = 2_000
+_DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
+T = TypeVar("T")
+Summary = tuple[int, int] | str
+"""A key's digest and expiry, or why it cannot be read."""
+
+
+class Transfer:
+    """From one shard to the same database of the cluster. Raises `Unavailable` after `patience_s` without progress."""
+
+    def __init__(self, shard: Shard, target: Server, patience_s: float) -> None:
+        self._shard = shard
+        self._target = target
+        self._patience_s = patience_s
+
+    def scan(self, cursor: str, count: int) -> tuple[str, list[bytes]]:
+        def step(_: list[bytes], found: dict[bytes, tuple[bytes, list[bytes]]]) -> None:
+            found[b""] = self._shard.server.call(b"SCAN", cursor.encode(), b"COUNT", b"%d" % count)
+
+        following, keys = self._patiently([b""], step)[b""]
+        return following.decode(), list(dict.fromkeys(keys))
+
+    def copy(self, keys: list[bytes], persist: bool = False) -> dict[bytes, str]:
+        """Returns the keys that were refused, with the reasons. `persist` overrides a bucket's `ttl`."""
+        reasons = self._patiently(keys, partial(self._copy, persist))
+        return {key: reason for key, reason in reasons.items() if reason}
+
+    def differing(self, keys: list[bytes]) -> list[bytes]:
+        original = self._patiently(keys, partial(_summarise, self._read))
+        copied = self._patiently(keys, partial(_summarise, partial(contents.read, self._target)))
+        return [key for key in keys if not self._same(original[key], copied[key])]
+
+    def remove_deleted(self, keys: list[bytes]) -> int:
+        """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
+        exists = self._patiently(keys, partial(_ask_each, self._shard.server, b"EXISTS"))
+        gone = [key for key in exists if not exists[key] and not self._collides(key)]
+        return sum(self._patiently(gone, partial(_ask_each, self._target, b"DEL")).values())
+
+    def _same(self, original: Summary, copied: Summary) -> bool:
+        if isinstance(original, str) or isinstance(copied, str):
+            return False
+        error_ms = 0 if self._shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
+        return original[0] == copied[0] and abs(original[1] - copied[1]) <= error_ms
+
+    def _collides(self, key: bytes) -> bool:
+        return self._shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
+
+    def _read(self, keys: list[bytes]) -> Iterator[Content]:
+        shard = self._shard
+        for content in contents.read(shard.server, keys, shard.has_expiry_times, shard.has_field_lifetimes):
+            yield content._replace(commands=iter(_refuse_name, None)) if self._collides(content.key) else content
+
+    def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
+        writes = _Writes(self._target)
+        try:
+            for content in self._read(keys):
+                writes.add(content.key, _replacing(content, persist))
+            writes.flush()
+        finally:
+            reasons.update(dict.fromkeys(writes.stored, ""))
+        # No part of a refused key stays.
+        partial_keys = [key for key in writes.refused if key in writes.begun]
+        _ask_each(self._target, b"DEL", partial_keys, {})
+        reasons.update(writes.refused)
+        if writes.failure is not None:
+            raise writes.failure
+
+    def _patiently(self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]) -> dict[bytes, T]:
+        """Repeat `step` for the keys that have no result yet."""
+        results: dict[bytes, T] = {}
+        deadline, delay_s = inf, DELAY_MIN_S
+        while left := [key for key in keys if key not in results]:
+            before = len(results)
+            try:
+                step(left, results)
+            except Unavailable:
+                self._shard.server.close()
+                self._target.close()
+                if len(results) > before or deadline == inf:
+                    deadline, delay_s = time.monotonic() + self._patience_s, DELAY_MIN_S
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(delay_s)
+                delay_s = min(2 * delay_s, DELAY_MAX_S)
+        return results
+
+
+def _refuse_name() -> Command:
+    raise KeyRefused("in Quorate, this name stands for a key of another database")
+
+
+def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:
+    for key, reply in zip(keys, server.each((verb, key) for key in keys), strict=True):
+        try:
+            results[key] = server.checked(reply)
+        except KeyRefused:  # The name is too long, or the bucket is read-only.
+            results[key] = int(verb == b"EXISTS")
+
+
+def _summarise(
+    read: Callable[[list[bytes]], Iterator[Content]], keys: list[bytes], results: dict[bytes, Summary]
+) -> None:
+    for content in read(keys):
+        try:
+            results[content.key] = contents.digest(content), content.expires_ms
+        except KeyRefused as error:
+            results[content.key] = str(error)
+
+
+def _replacing(content: Content, persist: bool) -> Iterator[Command]:
+    key, expiry = content.key, b"%d" % content.expires_ms
+    first = next(content.commands, None)
+    if first is not None and first[0] == b"SET":
+        yield (*first, b"PXAT", expiry) if content.expires_ms else first
+    else:
+        yield b"DEL", key
+        if first is None:
+            return
+        yield first
+        yield from content.commands
+    if content.expires_ms:
+        yield b"PEXPIREAT", key, expiry  # Also after SET, whose expiry is late by the time that the write takes.
+    elif persist:
+        yield b"PERSIST", key
+
+
+class _Writes:
+    """A bounded pipeline of writes, and what became of their keys. Commands on one key take effect in order."""
+
+    def __init__(self, target: Server) -> None:
+        self._target = target
+        self._queue: list[tuple[bytes, Command]] = []
+        self._bytes = 0
+        self._complete: list[bytes] = []
+        self._failed: set[bytes] = set()
+        self.begun: set[bytes] = set()
+        self.stored: list[bytes] = []
+        self.refused: dict[bytes, str] = {}
+        self.failure: Unavailable | None = None
+
+    def add(self, key: bytes, commands: Iterable[Command]) -> None:
+        try:
+            for command in commands:
+                self._queue.append((key, command))
+                self._bytes += sum(map(len, command))
+                if self._bytes >= WRITE_BYTES_MAX or len(self._queue) >= WRITE_COMMANDS_MAX:
+                    self.flush()
+                if key in self._failed:
+                    return
+        except KeyRefused as error:
+            self.refused[key] = str(error)
+        else:
+            self._complete.append(key)
+
+    def flush(self) -> None:
+        replies = self._target.each((command for _, command in self._queue), WRITE_BYTES_MAX)
+        for (key, _), reply in zip(self._queue, replies, strict=True):
+            try:
+                self._target.checked(reply)
+                self.begun.add(key)
+            except KeyRefused as error:
+                if key not in self._failed:  # After a failure, later commands may be refused because of it.
+                    self.refused[key] = str(error)
+                self._failed.add(key)
+            except Unavailable as error:
+                self.failure = error
+                self._failed.add(key)
+        self.stored += [key for key in self._complete if key not in self._failed]
+        self._queue, self._bytes, self._complete = [], 0, []

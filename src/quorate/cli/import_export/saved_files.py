@@ -1,0 +1,206 @@
+"""Open a file as it was saved, and return it as seekable, uncompressed UTF-8, with JSON rows one to a line.
+
+A file that needs converting is copied to a temporary file first. So a truncated archive or a wrong encoding is found
+before any row is stored, and the journal's offsets are the same in each run.
+"""
+
+from __future__ import annotations
+
+import bz2
+import codecs
+import gzip
+import lzma
+import os
+import re
+import shutil
+import sys
+import tempfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial, wraps
+from pathlib import Path
+from typing import Any, BinaryIO, TypeVar, cast
+
+import click
+import msgspec
+
+from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.json_documents import write_lines
+from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
+from quorate.core.errors import CallerError
+from quorate.core.saved_text import encoding_of
+from quorate.server.directory.json_files import reason
+
+STDIN = Path("-")
+F = TypeVar("F", bound=Callable[..., Any])
+_CHUNK_BYTES = 1024 * 1024
+_CHARACTERS_JUDGED = 1_000
+_ARCHIVES: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {
+    rb"\x1f\x8b": ("gzip", gzip.open),
+    rb"BZh[1-9]1AY&SY": ("bzip2", bz2.open),
+    rb"\xfd7zXZ\0": ("xz", lzma.open),
+}
+_UNREADABLE = {
+    rb"REDIS\d{4}|VALKEY\d{3}": (
+        "it is an RDB file of Redis. Start a Redis on it (`redis-server --dir FOLDER --dbfilename FILE`), and run "
+        "`quorate import redis://127.0.0.1:6379`"
+    ),
+    rb"PK\x03\x04|\xd0\xcf\x11\xe0": "it is a workbook or a ZIP archive. Save it as CSV, or unpack it",
+    rb"\x28\xb5\x2f\xfd": "it is compressed with zstd. Pipe it through `zstd -dc`, with - as the file's name",
+    rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
+}
+_DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
+
+
+def layout_options(function: F) -> F:
+    """The options that settle an ambiguous file. The command gets them as `layout`."""
+
+    @wraps(function)
+    def command(*arguments: Any, **options: Any) -> Any:
+        return function(*arguments, layout=Layout(*[options.pop(name) for name in Layout._fields]), **options)
+
+    found: Any = command
+    for option in (
+        click.option("--trim", is_flag=True, help="Remove spaces around CSV column names, and after delimiters."),
+        click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
+        click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
+        click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
+    ):
+        found = option(found)
+    return cast(F, found)
+
+
+def _delimiter(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    delimiter = None if text is None else _DELIMITER_NAMES.get(text, text)
+    if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
+        raise click.BadParameter("give one character, or `tab`")
+    return delimiter
+
+
+def _encoding(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+    if name is None:
+        return None
+    try:
+        "a".encode(name)
+    except (LookupError, ValueError):
+        raise click.BadParameter("unknown encoding") from None
+    return codecs.lookup(name).name
+
+
+@contextmanager
+def open_saved(path: Path, layout: Layout) -> Iterator[BinaryIO]:
+    """Raises `CallerError` if the file cannot be read as a whole."""
+    with ExitStack() as stack:
+        try:
+            file = sys.stdin.buffer if path == STDIN else stack.enter_context(path.open("rb"))
+            file = _converted(path, file, layout, stack)
+        except OSError as error:
+            raise CallerError(f"cannot read {path}: {reason(error)}") from None
+        except CallerError as error:
+            raise CallerError(f"cannot read {path}: {error}") from None
+        file.seek(0)
+        yield file
+
+
+def size_of(file: BinaryIO) -> int:
+    return os.fstat(file.fileno()).st_size
+
+
+def _converted(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> BinaryIO:
+    def through(convert: Callable[[BinaryIO, BinaryIO], object]) -> BinaryIO:
+        out = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+        if file.seekable():
+            file.seek(0)
+        convert(file, out)
+        out.flush()
+        return out
+
+    if not file.seekable():
+        file = through(shutil.copyfileobj)
+    for signature, (name, opener) in _ARCHIVES.items():
+        if re.match(signature, _head(file)):
+            file = through(partial(_unpack, name, opener))
+    for signature, advice in _UNREADABLE.items():
+        if re.match(signature, _head(file)):
+            raise CallerError(advice)
+    encoding = layout.encoding or encoding_of(_head(file))
+    if encoding != "utf-8":
+        file = through(partial(_transcode, encoding))
+    elif layout.encoding is None:
+        _check_utf_8(file)
+    if is_csv(path, file, layout) or not (mark := _json_start(file)):
+        return file
+    try:
+        return through(partial(write_lines, row_bytes_max=ROW_BYTES_MAX))
+    except CallerError:
+        if mark == b"[" and not _continues_as_lines(file):
+            raise
+        return file  # JSON Lines with a bad first row.
+
+
+def _head(file: BinaryIO) -> bytes:
+    file.seek(0)
+    return file.read(16)
+
+
+def _unpack(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, out: BinaryIO) -> None:
+    try:
+        with opener(source) as unpacked:
+            shutil.copyfileobj(unpacked, out)
+    except (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError) as error:
+        raise CallerError(f"the {name} data is truncated or damaged ({error})") from None
+
+
+def _transcode(encoding: str, source: BinaryIO, out: BinaryIO) -> None:
+    try:
+        for text in codecs.iterdecode(iter(partial(source.read, _CHUNK_BYTES), b""), encoding):
+            out.write(text.encode())
+    except UnicodeError:
+        raise CallerError(f"it is not {encoding.upper()} text. Name its encoding with --encoding") from None
+
+
+def _check_utf_8(file: BinaryIO) -> None:
+    """Refuse a file in another encoding. A few damaged rows in a UTF-8 file are rejected one by one instead."""
+    file.seek(0)
+    decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
+    valid = invalid = lines = first_line = 0
+    while valid + invalid < _CHARACTERS_JUDGED and (chunk := file.read(_CHUNK_BYTES)):
+        text = decoder.decode(chunk)
+        if not text.isascii():
+            bad = re.findall("[\udc80-\udcff]", text)
+            if bad and not first_line:
+                first_line = lines + text.count("\n", 0, text.index(bad[0])) + 1
+            invalid += len(bad)
+            valid += len(text) - len(text.encode("ascii", "ignore")) - len(bad)
+        lines += chunk.count(b"\n")
+    if invalid > valid:
+        raise CallerError(
+            f"line {first_line} is not UTF-8 text. Name the file's encoding, such as --encoding windows-1252 for Excel "
+            "in western languages. With --encoding utf-8, only such rows are rejected"
+        )
+
+
+def _json_start(file: BinaryIO) -> bytes:
+    """The first character of a JSON file that is not JSON Lines. Empty for any other file."""
+    file.seek(0)
+    for line in iter(partial(file.readline, _CHUNK_BYTES), b""):
+        if text := line.lstrip(BYTE_ORDER_MARK).strip():
+            if text[:1] == b"{" and not line.endswith(b"\n") and b"\r" not in text:
+                text = line.lstrip(BYTE_ORDER_MARK) + file.readline(EXPORT_ROW_BYTES_MAX)
+            return b"" if _is_object(text) or text[:1] not in b"[{\x1e" else text[:1]
+    return b""
+
+
+def _is_object(line: bytes) -> bool:
+    try:
+        msgspec.json.decode(line, type=dict[str, msgspec.Raw])
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _continues_as_lines(file: BinaryIO) -> bool:
+    """True if the second and third lines are rows by themselves. In an array, a comma would be between them."""
+    file.seek(0)
+    return all([_is_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])

@@ -1,0 +1,156 @@
+"""`quorate import redis://…` from real Redis servers into a real cluster."""
+
+from __future__ import annotations
+
+import json
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from time import monotonic, sleep
+from typing import Any
+
+import pytest
+from redis import Redis
+
+from quorate.cli.import_export.redis.transfer import Transfer
+from quorate.cli.main import run
+from tests.conftest import EVENT_TIMEOUT_S, Cluster
+from tests.programs import find
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("redis-server")]
+StartRedis = Callable[..., tuple[Redis, int]]
+Import = Callable[[str], tuple[int, Any]]
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+@pytest.fixture
+def start_redis(tmp_path: Path) -> Iterator[StartRedis]:
+    processes: list[subprocess.Popen[bytes]] = []
+
+    def start(*options: str) -> tuple[Redis, int]:
+        for _ in range(5):  # Another test may take the port first.
+            port = free_port()
+            (folder := tmp_path / f"redis{len(processes)}").mkdir()
+            command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
+            if "--cluster-enabled" in options:
+                command += ["--cluster-port", str(free_port())]
+            process = subprocess.Popen(command, executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder)
+            processes.append(process)
+            if any(b"eady to accept connections" in line for line in process.stdout or ()):
+                return Redis("127.0.0.1", port, protocol=2), port
+        raise AssertionError("Redis did not start")
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.communicate()
+
+
+@pytest.fixture
+def run_import(
+    shared_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Import:
+    monkeypatch.chdir(tmp_path)
+
+    def run_it(url: str) -> tuple[int, Any]:
+        code = run(["import", url, "--node", shared_cluster.address(1), "--batch", "4", "--json"])
+        out, err = capsys.readouterr()
+        return code, json.loads(out) if out else err
+
+    return run_it
+
+
+def client_of(cluster: Cluster, database: int = 0) -> Redis:
+    host, port = cluster.address(2).split(":")
+    return Redis(host, int(port), database, protocol=2)
+
+
+def fill(redis: Redis) -> None:
+    redis.set(b"all:\xff", b"\0\xfe", ex=5_000)
+    redis.set("plain", "")
+    redis.set("all:number", 41)
+    redis.set("all:lookalike", b"HYLL\1\0\0\0 and more")
+    redis.hset("wide:hash", mapping={b"\xff%d" % number: number for number in range(1_100)})
+    redis.sadd("wide:set", *range(700))
+    redis.zadd("all:zset", {"a": float("-inf"), "b": 0.1, "c": 1e300})
+    redis.rpush("all:list", *range(1_000))
+    redis.pfadd("wide:sparse", *range(50))
+    redis.pfadd("all:dense", *range(9_000))
+    for number in range(1, 211):
+        redis.xadd("all:stream", {"n": number}, f"{number}-1")
+    redis.xgroup_create("all:stream", "workers", "0")
+    redis.xreadgroup("workers", "ann", {"all:stream": ">"}, count=3)
+    redis.xgroup_createconsumer("all:stream", "workers", "idle")
+    redis.xdel("all:stream", "2-1", "210-1")
+    redis.xgroup_create("all:empty", "workers", "$", mkstream=True)
+    for key in ("wide:hash", "wide:sparse", "all:list", "all:stream"):
+        redis.expire(key, 5_000)
+
+
+def test_all_types_arrive_and_a_second_run_catches_up(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster)
+    fill(redis)
+    Redis("127.0.0.1", port, 3, protocol=2).pfadd("plain", "x", "y")
+    copy.set("all:own", "stays")
+    code, result = run_import(f"redis://127.0.0.1:{port}")
+    rejects = [json.loads(line) for line in Path(result["rejects_file"]).read_text().splitlines()]
+    assert (code, {row["key"] for row in rejects}) == (1, {"all:list", "all:stream", "all:empty"})
+    assert shared_cluster.cli("bucket", "set", "all", "conflicts=none").returncode == 0
+    redis.delete("plain")
+    redis.srem("wide:set", 7)
+    redis.config_set("requirepass", "p@ss")
+    assert run_import(f"redis://:wrong@127.0.0.1:{port}")[0] == 1
+    code, result = run_import(f"redis://:p%40ss@127.0.0.1:{port}")
+    assert (code, result["deleted"], result["updated"], result["compared"]) == (0, 1, 4, 12)
+    reads = ["GET plain", "INCR all:number", "GET all:lookalike", "HGETALL wide:hash", "SMEMBERS wide:set"]
+    reads += ["LRANGE all:list 0 -1", "PFCOUNT wide:sparse", "PFCOUNT all:dense", "PFADD all:dense 1 2 3"]
+    reads += ["XRANGE all:stream - +", "XPENDING all:stream workers", "XADD all:stream 210-* a b", "TYPE all:empty"]
+    for command in [*map(str.split, reads), *[("PEXPIRETIME", key) for key in redis.scan_iter()]]:
+        assert copy.execute_command(*command) == redis.execute_command(*command), command
+    assert copy.zrange("all:zset", 0, -1, withscores=True) == redis.zrange("all:zset", 0, -1, withscores=True)
+    assert (copy.get(b"all:\xff"), copy.get("all:own")) == (b"\0\xfe", b"stays")
+    assert client_of(shared_cluster, 3).pfcount("plain") == 2
+
+
+def test_an_interrupted_import_of_a_redis_cluster_resumes(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (first, port), (second, other) = [start_redis("--cluster-enabled", "yes") for _ in range(2)]
+    first.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
+    second.execute_command("CLUSTER", "ADDSLOTSRANGE", 8192, 16383)
+    first.execute_command("CLUSTER", "MEET", "127.0.0.1", other, second.config_get("cluster-port")["cluster-port"])
+    deadline = monotonic() + EVENT_TIMEOUT_S
+    while not all(b"state:ok" in node.execute_command("CLUSTER", "INFO") for node in (first, second)):
+        assert monotonic() < deadline
+        sleep(0.05)
+    keys = [f"sharded:{number}" for number in range(200)]
+    for key in keys:
+        (first if first.execute_command("CLUSTER", "KEYSLOT", key) < 8192 else second).set(key, key)
+    batches: list[list[bytes]] = []
+    copy = Transfer.copy
+
+    def interrupted(self: Transfer, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
+        batches.append(batch)
+        if len(batches) == 4:
+            raise KeyboardInterrupt
+        return copy(self, batch, persist)
+
+    monkeypatch.setattr(Transfer, "copy", interrupted)
+    assert run_import(f"redis://127.0.0.1:{port}")[0] == 130
+    code, result = run_import(f"redis://127.0.0.1:{port}")
+    assert (code, result["imported"], result["compared"], result["updated"]) == (0, 200, 200, 0)
+    assert sum(map(len, batches)) == 200 + len(batches[3])
+    assert client_of(shared_cluster).mget(keys) == [key.encode() for key in keys]
+
+
+def test_a_cluster_is_not_copied_onto_itself(shared_cluster: Cluster, run_import: Import) -> None:
+    code, error = run_import(f"redis://{shared_cluster.address(2)}")
+    assert code == 1
+    assert "quorate export" in error

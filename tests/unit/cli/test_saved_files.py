@@ -1,0 +1,96 @@
+"""A file gives the same rows however it was saved, or is refused before any row is read."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import json
+import lzma
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorate.cli.import_export import json_documents
+from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.rows import Row, open_rows
+from quorate.cli.import_export.saved_files import open_saved
+from quorate.core.errors import CallerError
+
+ROWS = [{"sku": "a1", "city": "Köln"}, {"sku": "b2", "city": "Oslo"}]
+CSV = "sku,city\na1,Köln\nb2,Oslo\n"
+LINES = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in ROWS)
+TABLES = [
+    *[CSV.replace(",", delimiter) for delimiter in ";\t|"],
+    *[CSV.replace("\n", end) for end in ("\r", "\r\n", "\r\r\n", ",\n", ",,\n", "\n,\n", "\n \n")],
+    "sep=:\n" + CSV.replace(",", ":"),
+    "Stock by sku\n\n" + CSV,
+    "Stock,\n,\n" + CSV,
+    CSV.replace("sku,city", " SKU , city "),
+    "city, sku\nKöln, a1\nOslo, b2",
+    ",,\n,sku,city\n,a1,Köln\n,b2,Oslo\n\x1a",
+    'sku,city\r"a1",Köln\nb2,"Oslo",\r\n',
+]
+DOCUMENTS = [
+    json.dumps(ROWS),
+    json.dumps(ROWS, indent=2, ensure_ascii=False),
+    "".join(json.dumps(row, indent=2) for row in ROWS),
+    LINES.replace("\n", "\r"),
+    LINES.replace("{", "\ufeff{"),
+]
+
+
+def read(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
+    if data is not None:
+        path.write_bytes(data)
+    with open_saved(path, Layout(**layout)) as file:
+        rows = open_rows(path, file, "sku", Layout(**layout))
+        return [json.loads(row.values[0].data) if isinstance(row, Row) else row.line for row in rows]
+
+
+@pytest.mark.parametrize("text", [CSV, LINES, *TABLES, *DOCUMENTS])
+def test_every_form_gives_the_same_rows(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_documents, "_READ_BYTES", 3)
+    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+        assert read(tmp_path / "rows", text.encode(encoding)) == ROWS
+    for compress in (gzip.compress, bz2.compress):
+        assert read(tmp_path / "rows", compress(text.encode())) == ROWS
+
+
+def test_a_pipe_is_read_like_a_file() -> None:
+    reading, writing = os.pipe()
+    os.write(writing, lzma.compress(CSV.encode(), preset=0))
+    os.close(writing)
+    assert read(Path(f"/dev/fd/{reading}"), None) == ROWS
+    os.close(reading)
+
+
+@pytest.mark.parametrize(
+    ("data", "advice", "layout"),
+    [
+        (CSV.encode("cp1252"), "--encoding", {"encoding": "cp1252"}),
+        (b"Date,2030\n" + CSV.encode(), "--header-line", {"header_line": 2}),
+        (CSV.replace(",", "^").encode(), "--delimiter", {"delimiter": "^"}),
+        (b"a;sku;b|sku\n", "--delimiter", None),
+        (b"SKU,Sku\n1,2\n", "--key", None),
+        (b"name,kind\nx,sku\ny,z\n", "--key", None),
+        (gzip.compress(CSV.encode())[:-5], "gzip", None),
+        (json.dumps(ROWS, indent=1).encode()[:-9], "array", None),
+        (b"REDIS0011\xfa", "redis://", None),
+    ],
+)
+def test_an_ambiguous_file_is_refused(tmp_path: Path, data: bytes, advice: str, layout: dict[str, Any] | None) -> None:
+    with pytest.raises(CallerError, match=advice):
+        read(tmp_path / "rows", data)
+    assert layout is None or read(tmp_path / "rows", data, **layout) == ROWS
+
+
+def test_files_that_earlier_releases_read_keep_their_rows(tmp_path: Path) -> None:
+    path = tmp_path / "rows.csv"
+    assert read(path, b'sku, note\na," x\ry"\n') == [{"sku": "a", " note": " x\ry"}]
+    assert read(path, b"sku, note\na, x\n", trim=True) == [{"sku": "a", "note": "x"}]
+    assert read(path, b",sku\n,a\n1,b\n") == [{"": "", "sku": "a"}, {"": "1", "sku": "b"}]
+    assert read(path, b"sku\na;b\n") == [{"sku": "a;b"}]
+    for bad in ("{oops", "[oops", "oops"):
+        assert read(tmp_path / "rows.txt", f"{bad}\n{LINES}".encode()) == [1, *ROWS]
