@@ -52,9 +52,12 @@ patience_option = click.option(
     "  quorate import people people.csv --key email --batch 128\n"
     "  quorate import redis://127.0.0.1:6379",
 )
-@click.argument("bucket", metavar="BUCKET FILE | URL")
+@click.argument("bucket", metavar="(URL | BUCKET")
 @click.argument(
-    "file", required=False, metavar="", type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
+    "file",
+    required=False,
+    metavar="FILE)",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
 )
 @click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
 @layout_options
