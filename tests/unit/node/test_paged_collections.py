@@ -165,6 +165,25 @@ def test_a_replica_that_was_away_fetches_what_it_lacks(conflicts: Conflicts, los
     assert held_fields(cluster, 3) == 310
 
 
+@both_kinds
+@pytest.mark.slow
+def test_a_transfer_ends_although_it_outlasts_every_message_and_the_collection_changes(conflicts: Conflicts):
+    cluster, rng = cluster_of(conflicts, anti_entropy=True), random.Random(1)
+    first, _, slow = cluster.preference_list(b"k")[0]
+    redis = client(cluster, first)
+    cluster.kill(slow)
+    redis.call("HSET", "b:k", *fields(range(1_500)))
+    cluster.come_back(slow)
+    cluster.delay_ms[slow] = 300
+    began_ms = cluster.world.now_ms
+    while cluster.bodies(b"k")[slow - 1] is None:
+        assert cluster.world.now_ms - began_ms < PAGES_STAGED_MS
+        at = rng.randrange(1_400)
+        assert redis.call("HSET", "b:k", *fields(range(at, at + 100), f"{at}")) == 0
+        cluster.world.run(1_000)
+    assert cluster.world.now_ms - began_ms > 2 * PAGES_KEPT_MS and held_fields(cluster, slow) == 1_500
+
+
 def test_both_sides_of_a_partition_keep_their_changes():
     cluster = cluster_of("siblings", 5)
     client(cluster, 1).call("HSET", "b:k", *fields(range(50)))
