@@ -111,6 +111,8 @@ def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None
     salvage(killed)
     found = contents(killed)
     assert found.items() <= (LATEST | written).items() and len(found) > len(LATEST) + 150
+    lost = written.keys() - found.keys()
+    assert lost and all(any(gap.start <= key < gap.end for gap in kept_gaps(killed)) for key in lost)
 
 
 def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:

@@ -36,7 +36,7 @@ from quorate.adapters.storage.failures import is_damage, open_error, read_error,
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
 from quorate.adapters.storage.rocksdb_copy import copy_running_database
-from quorate.adapters.storage.rocksdb_flush import flush_idle
+from quorate.adapters.storage.rocksdb_flush import flush_busy, flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_of, open_database
 from quorate.adapters.storage.rocksdb_options import (
     BLOCK_CACHE_BYTES_DEFAULT,
@@ -55,6 +55,9 @@ log: Final = logging.getLogger("quorate.storage")
 
 _LIVE_BYTES: Final = "rocksdb.estimate-live-data-size"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
+
+_FLUSH_BEFORE_COPY_S: Final = 5.0
+"""Transactions wait for a backup's flush, and the copy is complete without it."""
 
 
 class RocksDbEngine:
@@ -210,7 +213,7 @@ class RocksDbEngine:
     def purge(self, space: Space) -> None:
         """Remove from the disk what was replaced or deleted in `space`, such as former secrets. Blocks."""
         try:
-            self._families[space].flush()
+            flush_idle(self._families[space])
             self._families[space].compact_range(None, None, purging())
         except Exception as error:
             raise write_error(self._path, error) from error
@@ -224,7 +227,7 @@ class RocksDbEngine:
             raise self._failure
         try:
             for family in self._families:
-                family.flush()  # So that the log, which has to be copied, is short.
+                flush_busy(family, _FLUSH_BEFORE_COPY_S)  # So that the log, which has to be copied, is short.
             # An iterator keeps the tables of its moment.
             pins = [family.iter() for family in self._families]
             copy_running_database(self._path / DATABASE_NAME, directory, on_copied)

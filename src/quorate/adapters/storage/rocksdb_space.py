@@ -15,6 +15,7 @@ from typing import Final
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from quorate.adapters.storage.failures import write_error
+from quorate.adapters.storage.rocksdb_flush import flush_busy
 from quorate.core.compaction import Usage
 from quorate.core.errors import StorageError
 from quorate.core.limits import MIB
@@ -22,6 +23,7 @@ from quorate.core.ports import Space
 
 SLICE_FREE_BYTES: Final = 512 * MIB
 """Room for what one slice may write before its input is deleted. RocksDB stops all writes if a compaction has none."""
+FLUSH_TIMEOUT_S: Final = 15.0
 
 Slice = tuple[int, bytes | None, bytes | None]
 """(column family, first key, last key); None is no bound."""
@@ -56,7 +58,7 @@ class RocksDbSpace:
         with self._reported():
             for space, family in enumerate(self._families()):
                 if records_too or space != Space.DATA:
-                    family.flush()
+                    flush_busy(family, FLUSH_TIMEOUT_S)
 
     def slices(self) -> list[Slice]:
         """Ranges that together cover all keys of all families."""
@@ -80,7 +82,9 @@ class RocksDbSpace:
             if shutil.disk_usage(self._path).free < needed_bytes:
                 raise StorageError(f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}")
             space, first, last = part
-            self._families()[space].compact_range(first, last, options)
+            family = self._families()[space]
+            flush_busy(family, FLUSH_TIMEOUT_S)  # A compaction begins with RocksDB's own wait for a flush.
+            family.compact_range(first, last, options)
 
     @contextlib.contextmanager
     def _reported(self) -> Iterator[None]:

@@ -62,12 +62,19 @@ def prepare(store: Path) -> None:
 
 def refuse_cutting_log(store: Path) -> None:
     """Raise `DamagedStore` if intact writes follow the damage in the log. RocksDB would discard them."""
+    if _log_has_hole(store):
+        raise damaged_store(store, "there is a damaged record in the middle of its log")
+
+
+def _log_has_hole(store: Path) -> bool:
     database = store / DATABASE_NAME
-    with suppress(StorageError), closing(Snapshot(database, of_node=True)) as cut:
-        with closing(Snapshot(database, of_node=True, damaged=True)) as whole:
-            more = whole.sequence() > cut.sequence()
-        if more:
-            raise damaged_store(store, "there is a damaged record in the middle of its log")
+    with (
+        suppress(StorageError),
+        closing(Snapshot(database, of_node=True)) as cut,
+        closing(Snapshot(database, of_node=True, damaged=True)) as whole,
+    ):
+        return whole.sequence() > cut.sequence()
+    return False
 
 
 def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: None) -> tuple[int, list[Gap]]:
@@ -78,7 +85,8 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
     _check_room(store)
     new = store / _NEW_NAME
     shutil.rmtree(new, ignore_errors=True)
-    gaps: list[Gap] = []
+    # The writes in a damaged part of the log may have had any keys.
+    gaps = [Gap(Space.DATA, b"", END)] if _log_has_hole(store) else []
     try:
         with closing(_opened(store)) as snapshot:
             check(snapshot)

@@ -17,6 +17,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ import msgspec
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.nodes.up_control import Control
 from quorate.server.directory.data_directory import read_retirement
+from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
 
 STOP_TIMEOUT_S = 10.0
@@ -293,12 +295,19 @@ class Supervisor:
             text = json.dumps({"time": moment, "level": level, "logger": "quorate.cli.supervisor", "message": text})
         elif _coloured():
             text = click.style(text, fg=colour)
-        click.echo(text, err=True)
+        _write(STDERR, text)
 
     def _event(self, event: str, **fields: Any) -> None:
         if self._options.as_events:
-            click.echo(json.dumps({"event": event, **fields}))
-            sys.stdout.flush()
+            _write(STDOUT, json.dumps({"event": event, **fields}))
+
+
+_writer = cache(LineWriter)
+
+
+def _write(descriptor: int, text: str) -> None:
+    """Never waits: with a paused terminal or a full pipe, nodes must still be restarted and stopped."""
+    _writer(descriptor).write(text.encode(errors="backslashreplace"))
 
 
 def describe_exit(code: int) -> str:
@@ -313,7 +322,7 @@ def describe_exit(code: int) -> str:
 
 async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
     async for line in _lines(stream):
-        click.echo(child.prefix + line.decode(errors="replace").rstrip(), err=True)
+        _write(STDERR, child.prefix + line.decode(errors="replace").rstrip())
 
 
 async def _lines(stream: asyncio.StreamReader) -> Any:
