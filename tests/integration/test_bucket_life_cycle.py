@@ -60,6 +60,8 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
         link.command("KV.SWAP", "ROLLBACK", "p")
         link.command("SET", "later:a", "1")
         assert counts(cluster) == {"later": 1, "p": 1}
+        assert run(cluster, "restore", tmp_path / "backups", "--merge")["left_out"] == 4
+        assert (prices(), link.command("GET", "shop:a")) == ([None, None, 2], None)
         assert run(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4
         assert (link.command("HLEN", "shop:large"), link.command("HGET", "shop:large", 77)) == (6_000, b"v" * 50)
         assert (prices(), link.command("GET", "shop:a"), link.command("GET", "later:a")) == ([1, 1, None], b"1", None)

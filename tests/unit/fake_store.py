@@ -300,6 +300,12 @@ class FakeStore:
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         reply(SizesPage([], ""))
 
+    def count_keys(self, request: Any, reply: Callable[[int | None], None]) -> None:
+        reply(None)
+
+    def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Any], None]) -> None:
+        self.delete_buckets(buckets, reply)
+
     def bucket_generation(self, bucket: bytes) -> int:
         return 0
 

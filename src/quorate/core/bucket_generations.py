@@ -85,6 +85,17 @@ class BucketGenerations(msgspec.Struct, frozen=True):
             return self._with(empty, {name: self.entry(name) for name in spared}, version)
         return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
 
+    def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketGenerations:
+        """As `deleted`, but for clients: a load that is under way and the keys for a rollback stay."""
+
+        def emptied(entry: Entry) -> Entry:
+            return replace(entry, live=version, changed=version)
+
+        if ALL_BUCKETS not in names:
+            return self._with(self.shared, self.buckets | {name: emptied(self.entry(name)) for name in names}, version)
+        entries = {name: emptied(entry) for name, entry in self.buckets.items()}
+        return self._with(emptied(self.shared), entries | {name: self.entry(name) for name in spared}, version)
+
     def with_staged(self, name: bytes, version: int) -> BucketGenerations:
         """An empty bucket generation is staged, with the id `version`. It replaces one that was staged before."""
         return self._each(name, version, lambda entry: replace(entry, staged=version))
@@ -109,9 +120,13 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         if named.previous is None:
             raise CallerError("there is nothing to roll back to: only a load or `restore --replace` keeps the old keys")
 
+        swapped_in = max(named.live, named.previous)
+
         def swap(entry: Entry) -> Entry:
-            if entry.previous is None or (entry.live != named.live and entry.previous != named.previous):
+            if entry.previous is None or max(entry.live, entry.previous) != swapped_in:
                 return entry
+            if (entry.live == swapped_in) != (named.live == swapped_in):
+                return entry  # It has been rolled back on its own.
             return replace(entry, live=entry.previous, previous=entry.live)
 
         return replace(self._each(name, version, swap), swapped=version)

@@ -628,6 +628,29 @@ class CensusReply(_Reply, frozen=True, tag=113):
     """The last stored bucket that was looked at; empty: all were."""
 
 
+class CountAsk(_Message, frozen=True, tag=114):
+    """Count live keys exactly, where you are the nearest replica among `members`. From feature level 2."""
+
+    id: Count
+    ring_version: Count
+    members: Numbers
+    """The first is the one that asks."""
+    bucket: BucketOrAll
+    start: KeyBegin
+    """A storage key; empty: from the beginning."""
+    rank: Count
+    """Above 0: look only at registers, where that many replicas are nearer."""
+
+
+class CountReply(_Reply, frozen=True, tag=115):
+    counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """(stored bucket, keys)"""
+    next_key: KeyBegin
+    """Where to continue; empty at the end."""
+    fingerprint: Count
+    """The sum of the hashes of the keys of the live registers that were counted."""
+
+
 class IndexAsk(_Request, frozen=True, tag=130):
     """List the first entries of an index in these partitions. From feature level 2."""
 
@@ -706,6 +729,8 @@ Message = (
     | DroppedReply
     | CensusAsk
     | CensusReply
+    | CountAsk
+    | CountReply
     | IndexAsk
     | IndexReply
     | IndexProgressAsk

@@ -32,6 +32,7 @@ from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.indexes.declarations import Index, IndexChange
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
+from quorate.core.key_counts import CountRequest
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.page_set import PageSet, PagesMissing
@@ -445,6 +446,15 @@ class ClusterAdmin(Protocol):
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """A page of the buckets that hold keys, with estimates of their sizes."""
+        ...
+
+    def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
+        """The exact number of live keys. None if single replicas cannot tell it now; a listing then can."""
+        ...
+
+    def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
+        """As `delete_buckets`, for clients. It needs every member, so that no later write is lost, and keeps the
+        previous and the staged bucket generation. Unless it fails with `unknown`, a failure has done nothing."""
         ...
 
     def bucket_generation(self, bucket: bytes) -> int:

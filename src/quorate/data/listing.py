@@ -25,6 +25,8 @@ Drop = Callable[[list[bytes]], Awaitable[bool]]
 DROPPED_KEYS_MIN: Final = 1_000
 """A flush deletes a bucket as a whole when it has found this many keys in it."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
+_DELETE_ATTEMPTS_MAX: Final = 100
+_DELETE_RETRY_MS: Final = 50
 _NAME_BYTES: Final = 8
 """What a name takes in a reply, beside its own bytes."""
 
@@ -135,17 +137,34 @@ class Flushed(NamedTuple):
     """Deleted as a whole."""
 
 
+def _is_writable(session: Session, bucket: bytes) -> bool:
+    return session.account.writes(bucket) and session.store.bucket_properties(bucket).read_only is not True
+
+
+async def _delete(session: Session, key: tuple[bytes, bytes]) -> None:
+    """A long flush meets moments of overload, some of which it causes. It waits for them to pass."""
+    for attempts_left in reversed(range(_DELETE_ATTEMPTS_MAX)):
+        try:
+            await session.put(PutRequest(*key, delete=True))
+        except Failed as error:
+            if error.failure.kind != "overloaded" or not attempts_left or not session.connected:
+                raise
+            await session.pause(max(error.failure.retry_after_ms, _DELETE_RETRY_MS))
+        else:
+            return
+
+
 async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None) -> Flushed:
-    """Delete all keys of a database, or of all, that the user may write. The pattern is `*`.
+    """Delete all keys of a database, or of all, that the user may write, except read-only ones. The pattern is `*`.
 
     A bucket that turns out to be large is deleted as a whole. Small ones are not: that takes a new version of the ring,
-    which needs a majority of the members and slows the next write of every `conflicts=none` key.
+    which needs all members and slows the next write of every `conflicts=none` key.
     """
     deleted, dropped = 0, list[bytes]()
     seen: Counter[bytes] = Counter()
     pages = _Pages(session, pattern, to_write=True)
     async for page in pages:
-        keys = [key for key in map(split_name, page) if session.account.writes(key[0]) and key[0] not in dropped]
+        keys = [key for key in map(split_name, page) if _is_writable(session, key[0]) and key[0] not in dropped]
         whole = pattern.is_everything and session.account.everything
         seen.update([ALL_BUCKETS if whole else bucket for bucket, _ in keys])
         large = [ALL_BUCKETS] if whole else list(dict.fromkeys([bucket for bucket, _ in keys]))
@@ -163,7 +182,7 @@ async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None) -
             seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
         if not deleted and not dropped:
             session.progress = ""  # If a delete fails, `for_each` counts those that are done.
-        await for_each(session, keys, lambda key: session.put(PutRequest(*key, delete=True)))
+        await for_each(session, keys, lambda key: _delete(session, key))
         deleted += len(keys)
         session.progress = f"at least {deleted} keys deleted, then"
     return Flushed(deleted, dropped)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -53,6 +54,7 @@ from quorate.node.registers.settling import Settling
 from quorate.node.registers.votes import RegisterVotes
 from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
+from quorate.node.reports.key_count import KeyCount
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.staleness import Staleness
 from quorate.node.ring.keeper import RingKeeper
@@ -444,7 +446,9 @@ class Node:
     def _make_bucket_generations(self) -> None:
         changes = self.ring_service.bucket_generations
         self.delete_buckets, self.change_bucket_generation = changes.delete, changes.take
+        self.flush_buckets = partial(changes.flush, self.coordinator.write_holds)
         self.bucket_sizes = BucketCensus(self.coordinator).page
+        self.count_keys = KeyCount(self.coordinator).count
         self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery)
         self.ring_service.on_ring.append(self.dropped_buckets.on_ring)
 

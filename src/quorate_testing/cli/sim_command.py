@@ -81,7 +81,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     default="storage",
     show_default=True,
     help="storage: puts and gets under every fault. mixed: all types and features on the same keys. "
-    "transactions: several keys at once, under every fault.",
+    "transactions: several keys at once, under every fault. buckets: deletes, loads and rollbacks.",
 )
 @click.option("--features", callback=_features, metavar="A,B,…", help="Of `mixed`. By default each seed chooses.")
 @click.option("--level", type=click.IntRange(1, FEATURE_LEVEL_MAX), help="Feature level. By default the highest.")

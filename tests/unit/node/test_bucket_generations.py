@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import product
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from quorate.api.bucket_sizes import readable_sizes
+from quorate.core.bucket_generations import UNUSED
 from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.changes import IF_UNCHANGED
+from quorate.core.key_counts import CountRequest
 from quorate.core.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.core.ports import Space
 from quorate.core.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutRequest, PutResult
@@ -314,3 +317,55 @@ def test_a_restore_that_holds_writes_also_holds_those_of_a_deleted_bucket() -> N
     delete(cluster, b"b")
     done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
     assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"
+
+
+def test_rolling_back_all_buckets_twice_leaves_a_later_load_alone() -> None:
+    table = UNUSED.with_staged(b"early", 1).swapped_in(b"early", 1, 2)
+    table = table.with_staged(ALL_BUCKETS, 3).swapped_in(ALL_BUCKETS, 3, 4)
+    table = table.with_staged(b"late", 5).swapped_in(b"late", 5, 6)
+    for version, expected in ((7, [0, 1, 5]), (8, [3, 3, 5])):
+        table = table.rolled_back(ALL_BUCKETS, version)
+        assert [table.entry(name).live for name in (b"other", b"early", b"late")] == expected
+
+
+def test_forked_rings_keep_the_deletes_of_both() -> None:
+    ours, theirs = UNUSED.deleted([b"a"], 5), UNUSED.deleted([b"b"], 5).deleted([b"a"], 6)
+    assert not ours.is_dropped(stored_bucket(b"a", 6))
+    for merged in (ours.merged(theirs, 7), theirs.merged(ours, 7)):
+        assert [merged.entry(name).live for name in (b"a", b"b", b"c")] == [6, 5, 0]
+
+
+def test_a_delete_names_the_members_that_it_has_not_reached_and_works_during_a_join() -> None:
+    cluster = MembershipCluster()
+    fill(cluster, b"b", b"old")
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    delete(cluster, b"b")
+    write(cluster, b"b", KEYS[0], b"new")
+    cluster.until_steady()
+    assert values(cluster, node=4) == [b"new"]
+    cluster.kill(3)
+    assert done(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])))["unreached"] == ["n3"]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_every_region_counts_each_key_once(conflicts: str) -> None:
+    cluster = MembershipCluster(6, regions=("eu", "us"))
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    cluster.until_steady()
+    fill(cluster, b"b", b"v")
+    cluster.world.run(1_000)
+    request = CountRequest(ALL_BUCKETS, lambda name: True, lambda: True)
+    assert [cluster.call(partial(cluster.nodes[node].count_keys, request)) for node in (1, 2)] == [len(KEYS)] * 2
+
+
+def test_a_swap_waits_until_every_region_has_the_load() -> None:
+    cluster = MembershipCluster(7, regions=("eu", "us"))
+    staged = done(step(cluster, "stage"))["staged"]
+    for near, far in product((1, 3, 5, 7), (2, 4, 6)):
+        cluster.cut(near, far)
+    cluster.world.run(3_000)
+    fill(cluster, stored_bucket(b"b", staged), b"new")
+    assert step(cluster, "swap", staged).kind == "unavailable"
+    cluster.heal()
+    cluster.run_until(lambda: isinstance(step(cluster, "swap", staged), Admin), "the swap is decided")
+    assert values(cluster, node=2) == [b"new"] * len(KEYS)

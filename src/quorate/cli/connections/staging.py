@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import click
 
 from quorate.cli.connections.link import Link
 from quorate.core.errors import QuorateError
+
+_COMMIT_PATIENCE_MS: Final = 300_000
+"""Other regions may still be receiving the load."""
 
 
 @contextmanager
@@ -16,16 +22,24 @@ def replacing(bucket: bytes, node: str, password: str | None) -> Iterator[int]:
     An empty `bucket` stands for all buckets.
     """
 
-    def step(action: str, *arguments: int) -> int:
-        with Link(node, password) as link:
-            staged: int = link.document("KV.SWAP", action, bucket, *arguments, write=True)["staged"]
-            return staged
+    def step(action: str, *arguments: int, patience_ms: float | None = None) -> Any:
+        with Link(node, password, patience_ms=patience_ms) as link:
+            return link.document("KV.SWAP", action, bucket, *arguments, write=True)
 
-    staged = step("STAGE")
+    staged = step("STAGE")["staged"]
     try:
         yield staged
     except BaseException:
         with suppress(QuorateError):  # The next load drops it otherwise.
             step("CANCEL", staged)
         raise
-    step("COMMIT", staged)
+    warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_PATIENCE_MS))
+
+
+def warn_of_unreached(decision: dict[str, Any]) -> None:
+    if names := ", ".join(decision.get("unreached", ())):
+        click.echo(
+            f"warning: not reached: {names}. A node that is running but cut off keeps the old keys until it "
+            "reconnects, and then discards its writes to them. Keep clients away from it",
+            err=True,
+        )

@@ -7,6 +7,7 @@ import click
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.link import Link
+from quorate.cli.connections.staging import warn_of_unreached
 from quorate.cli.exit_codes import ERROR
 from quorate.cli.output.tables import show_document
 from quorate.core.keyspace import ALL_BUCKETS
@@ -69,4 +70,7 @@ def _confirm(question: str, yes: bool, as_json: bool) -> None:
 
 def _decide(command: list[bytes | str], text: str, node: str, password: str | None, as_json: bool) -> None:
     with Link(node, password) as link:
-        show_document(link.document(*command, write=True), as_json, lambda _: click.echo(text))
+        decision = link.document(*command, write=True)
+    if command[1] != "PRUNE":
+        warn_of_unreached(decision)
+    show_document(decision, as_json, lambda _: click.echo(text))

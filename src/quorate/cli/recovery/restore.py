@@ -29,6 +29,7 @@ from quorate.cli.connections.staging import replacing
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
+from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
@@ -111,8 +112,11 @@ def restore_command(
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
-        loader = (_replace if replace else _load)(backup, source, target, node, password)
-    if empty or replace:
+        state = _state(backup, target, node, password) if merge else {}
+        left_out = LeftOut(backup.newest.cluster(), state, resumes=hold_writes)
+        loader = (_replace if replace else _load)(backup, source, target, node, password, left_out)
+    left_out.report()
+    if empty or replace or hold_writes:
         restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
     document = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
     show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, _print)
@@ -133,8 +137,8 @@ def _check_empty(empty: bool, target: bytes) -> None:
         what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
         raise CallerError(
             f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue a "
-            "restore that was interrupted, or to fill in only what is missing, add --merge. To return to the "
-            "backup, add --replace"
+            "restore that was interrupted, add --merge --hold-writes. To fill in only what is missing, add --merge. "
+            "To return to the backup, add --replace"
         )
 
 
@@ -145,19 +149,28 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
         return added, bool(link.document("KV.USERS"))
 
 
-def _replace(backup: Backup, source: bytes, target: bytes, node: str, password: str | None) -> _Loader:
+def _state(backup: Backup, bucket: bytes, node: str, password: str | None) -> Any:
+    with Link(node, password) as link:
+        return _begin_at(link, backup, bucket)
+
+
+def _replace(
+    backup: Backup, source: bytes, target: bytes, node: str, password: str | None, left_out: LeftOut
+) -> _Loader:
     """Load a staged bucket generation, and swap it in if it is whole."""
     with replacing(target, node, password) as staged:
-        loader = _load(backup, source, target, node, password, staged)
+        loader = _load(backup, source, target, node, password, left_out, staged)
         if loader.too_large:
             raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
     return loader
 
 
-def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str | None, staged: int = 0) -> _Loader:
+def _load(
+    backup: Backup, source: bytes, target: bytes, node: str, password: str | None, left_out: LeftOut, staged: int = 0
+) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
     with closing(BackupReader(backup, source)) as reader:
-        loader = _Loader(reader, target, Patience(), staged)
+        loader = _Loader(reader, target, Patience(), left_out, staged)
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
@@ -165,7 +178,7 @@ def _load(backup: Backup, source: bytes, target: bytes, node: str, password: str
             progress = f"{loader.outcomes['restored']} keys were restored. {advice}"
             click.echo("nothing was replaced" if staged else progress, err=True)
             raise
-    if source and not loader.count:
+    if source and not (loader.count or left_out.keys):
         raise NotFound(f"backup {backup.id} has no keys in bucket {source.decode(errors='replace')}")
     return loader
 
@@ -196,17 +209,21 @@ def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, 
 
 def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
     """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
-    epoch = max(part.epochs for part in backup.readable.values())
     empty = True
     for member in members:
         try:
             with Link(member["client_address"], password) as link:
-                answer = link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else []))
+                answer = _begin_at(link, backup, bucket)
         except Unavailable as error:
             advice = "A restore needs all nodes: start it, or remove it from the cluster"
             raise Unavailable(f"{member['name']}: {error}. {advice}") from None
         empty = empty and answer["empty"]
     return empty
+
+
+def _begin_at(link: Link, backup: Backup, bucket: bytes) -> Any:
+    epoch = max(part.epochs for part in backup.readable.values())
+    return link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else []))
 
 
 def _check_level(backup: Backup, level: int) -> None:
@@ -220,7 +237,10 @@ def _check_level(backup: Backup, level: int) -> None:
 class _Loader:
     """Sends the records of `reader`, in batches, as those of bucket `target` (empty: of their own)."""
 
-    def __init__(self, reader: BackupReader, target: bytes, patience: Patience, staged: int = 0) -> None:
+    def __init__(
+        self, reader: BackupReader, target: bytes, patience: Patience, left_out: LeftOut, staged: int = 0
+    ) -> None:
+        self._left_out = left_out
         self._action = [b"STAGED", b"%d" % staged] if staged else [b"RECORDS"]
         self.reader = reader
         self.count = 0
@@ -239,6 +259,7 @@ class _Loader:
             **{name: self.outcomes[name] for name in ("tombstones", "deleted_since", "written_since")},
             "damaged_copies": self.reader.damaged,
             "too_large": self.too_large,
+            "left_out": self._left_out.keys,
         }
 
     async def run(self, node: str, password: str | None) -> None:
@@ -263,6 +284,8 @@ class _Loader:
         batch = _Batch(self._action)
         for stored_key, body in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
+            if self._left_out.skips(bucket, self._target or bucket):
+                continue
             name = canonical_name(self._target or bucket, key)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1

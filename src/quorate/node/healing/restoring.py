@@ -112,7 +112,17 @@ class Restoring:
                         await pause(self._ports, 0)
         except StorageError as error:
             return Failure("unavailable", str(error))
-        return Admin({"empty": not found})
+        return Admin({"empty": not found, **self._bucket_states()})
+
+    def _bucket_states(self) -> dict[str, Any]:
+        """For a merge, which leaves out buckets that are read-only, or were replaced after the backup."""
+        metadata = self._view.metadata
+        table = metadata.bucket_generations
+        return {
+            "cluster_id": metadata.ring.cluster_id,
+            "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
+            "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
+        }
 
     async def _holds_live_bucket(self) -> bool:
         start = b""

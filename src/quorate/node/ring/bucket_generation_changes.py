@@ -1,7 +1,8 @@
 """Deleting, staging and swapping buckets: each is one decision of the members (`core.bucket_generations`).
 
 The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
-any other member accepts a request from it.
+any other member accepts a request from it. Until then it may accept writes, which the change discards. So a client's
+flush needs all members, and an admin's reply names those that were not reached.
 """
 
 from __future__ import annotations
@@ -9,24 +10,31 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, BucketGenerations
 from quorate.core.buckets import is_read_only
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.core.messages import StandingAsk, StatusRequest
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.ring import shown_region
 from quorate.core.store import Admin, BucketGenerationStep, Failure
 from quorate.node.peers.peers import Peers
-from quorate.node.peers.steps import run
+from quorate.node.peers.steps import answers, pause, run
 from quorate.node.ports import Ports
-from quorate.node.ring.bucket_changes import known_everywhere
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.obstacles import no_majority
+from quorate.node.serving.write_holds import WriteHolds
+from quorate.node.storage.hints import HintStore
 from quorate.node.view import ClusterView
 
 CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
+ASK_TIMEOUT_MS: Final = 1_500
+ASK_INTERVAL_MS: Final = 20
+ADOPTED_WITHIN_MS: Final = 3_000
 
 Reply = Callable[[Admin | Failure], None]
 Change = Callable[[ClusterMetadata, int], BucketGenerations]
@@ -37,13 +45,20 @@ class BucketGenerationChanges:
     """The bucket generations of this cluster, changed from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, decisions: RingDecisions
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        hints: HintStore,
     ) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
         self._rings = rings
         self._decisions = decisions
+        self._hints = hints
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None) -> None:
         """See `core.store.ClusterAdmin.delete_buckets`."""
@@ -52,12 +67,34 @@ class BucketGenerationChanges:
             table = present.bucket_generations
             if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
                 raise CallerError(CHANGED)
-            read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
-            if named := [name for name in read_only if name in buckets]:
-                raise CallerError(is_read_only(named[0]))
-            return table.deleted(buckets, version, spared=read_only)
+            return table.deleted(buckets, version, _spared(present, buckets))
 
         run(self._decided(buckets, deleted), reply)
+
+    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
+        """See `core.store.ClusterAdmin.flush_buckets`."""
+
+        def flushed(present: ClusterMetadata, version: int) -> BucketGenerations:
+            return present.bucket_generations.flushed(buckets, version, _spared(present, buckets))
+
+        async def everywhere() -> Admin | Failure:
+            ring_versions = await self._ring_versions()
+            if missing := [member for member in self._view.other_numbers if member not in ring_versions]:
+                return self._peers.failure("unavailable", "not every member can be reached", missing)
+            if holds.holds_any(buckets):
+                return Failure("unavailable", "a backup is being restored")
+            result = await self._decided(buckets, flushed)
+            if isinstance(result, Admin) and result.document["unreached"]:
+                return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
+            return result
+
+        run(everywhere(), reply)
+
+    async def _ring_versions(self) -> dict[int, int]:
+        """Of the other members that answer."""
+        members = [*filter(self._peers.usable, self._view.other_numbers)]
+        found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
+        return {member: answer.confirmed[1] for member, answer in found.items()}
 
     def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply) -> None:
         """See `core.store.ClusterAdmin.change_bucket_generation`."""
@@ -78,7 +115,42 @@ class BucketGenerationChanges:
                 case "prune":
                     return table.without_previous(bucket, version)
 
-        run(self._decided([bucket], changed), reply)
+        async def taken() -> Admin | Failure:
+            if self._view.region_of and step in ("stage", "swap"):
+                failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
+                if failure is not None:
+                    return failure
+            return await self._decided([bucket], changed)
+
+        run(taken(), reply)
+
+    def _region_away(self, bucket: bytes) -> Failure | None:
+        """Only its own region acknowledges a staged write. Another would show half a load until it has the rest."""
+        view = self._view
+        placements = [placement for one in view.listed(bucket) for placement in one.placements]
+        keepers = sorted({member for placement in placements for member in placement.keepers})
+        reached = {view.region, *(view.region_of.get(member) for member in keepers if self._peers.usable(member))}
+        if away := [member for member in keepers if view.region_of.get(member) not in reached]:
+            region = shown_region(view.region_of[away[0]])
+            return self._peers.failure("unavailable", f"a load needs every region, and {region} is not in reach", away)
+        return None
+
+    async def _region_behind(self) -> Failure | None:
+        """A failure while any member has hints to deliver to another region."""
+        view, peers = self._view, self._peers
+        members = [*filter(peers.usable, view.other_numbers)]
+        reports = await answers(peers, members, lambda number: StatusRequest(number, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
+        owed = {member: msgspec.json.decode(reply.report)["hints"]["homes"] for member, reply in reports.items()}
+        owed[self._ports.number] = peers.names(list(self._hints.by_home))
+        behind = [
+            member
+            for member in (self._ports.number, *members)
+            for holder, names in owed.items()
+            if view.region_of.get(holder) != view.region_of.get(member) and view.names.get(member) in names
+        ]
+        if behind:
+            return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
+        return None
 
     async def _decided(self, buckets: Sequence[bytes], change: Change) -> Admin | Failure:
         view = self._view
@@ -107,8 +179,23 @@ class BucketGenerationChanges:
         failure = await no_majority(self._ports, self._peers, self._rings) or await self._decisions.decided(following)
         if failure is not None:
             return failure
-        await known_everywhere(self._ports, view, self._peers, view.version)
-        return Admin(_document(decided, buckets[0] if buckets else ALL_BUCKETS))
+        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
+        ring_versions = await self._ring_versions()
+        while behind := [member for member, version in ring_versions.items() if version < decided.changed]:
+            if self._ports.clock.monotonic_ms() >= ends_ms:
+                return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
+            await pause(self._ports, ASK_INTERVAL_MS)
+            ring_versions = await self._ring_versions()
+        unreached = self._peers.names([member for member in view.other_numbers if member not in ring_versions])
+        return Admin({**_document(decided, buckets[0] if buckets else ALL_BUCKETS), "unreached": unreached})
+
+
+def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
+    """The read-only buckets. Raises `CallerError` if `buckets` names one."""
+    read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
+    if named := [name for name in read_only if name in buckets]:
+        raise CallerError(is_read_only(named[0]))
+    return read_only
 
 
 def _document(table: BucketGenerations, bucket: bytes) -> dict[str, Any]:

@@ -7,6 +7,7 @@ Writes are also held while the disk is behind (`server.runtime.write_backlog`).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from quorate.core.keyspace import bucket_name
@@ -49,6 +50,12 @@ class WriteHolds:
         if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
             return _HELD
         return _BEHIND if _DISK in self.until_ms else None
+
+    def holds_any(self, buckets: Sequence[bytes]) -> bool:
+        """True if a restore holds one of these. The empty name stands for all."""
+        self._expire()
+        held = self.until_ms.keys() - {_DISK}
+        return any(name in held or b"" in held or (held and not name) for name in buckets)
 
     def _expire(self) -> None:
         now_ms = self._clock.monotonic_ms()

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 import pytest
 
 from quorate.api.resp.commands import all_keys
+from quorate.core.buckets import BucketProperties
+from quorate.core.key_counts import CountRequest
+from quorate.core.store import Failure
 from quorate.data import listing
+from quorate.node.reports import key_count
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
 LARGE = 30
+ALWAYS_WRITABLE = BucketProperties()
 
 
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 10)
     monkeypatch.setattr(listing, "DROPPED_KEYS_MIN", 10)
-    monkeypatch.setattr(all_keys, "COUNTED_KEYS_MAX", 10)
+    monkeypatch.setattr(all_keys, "LISTED_KEYS_MAX", 10)
+    monkeypatch.setattr(key_count, "CHUNK_RECORDS", 2)
+    monkeypatch.setattr(key_count, "PAGE_MS", 0)
 
 
 def filled(clients: Clients) -> Client:
@@ -56,3 +66,76 @@ def test_flushall_drops_all_buckets_in_one_step() -> None:
     assert ask(client, "FLUSHALL") == b"OK"
     assert store.ring().version == version + 1
     assert clients.client(3).call("EXISTS", "carts:1", "small:a", "redis-db-1:1") == 0
+
+
+def counted(clients: Clients, bucket: bytes = b"") -> int | None:
+    request = CountRequest(bucket, lambda name: True, lambda: True)
+    return clients.cluster.call(partial(clients.cluster.nodes[1].count_keys, request))
+
+
+def test_replicas_count_each_live_key_once_and_leave_it_to_a_listing_while_they_lack_writes() -> None:
+    clients = Clients(4, ALWAYS_WRITABLE)
+    client, cluster = filled(clients), clients.cluster
+    client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
+    assert (counted(clients), counted(clients, b"carts")) == (3 * LARGE - 1, LARGE - 2)
+    assert ask(client, "KV.DROP", "stock") and ask(client, "SET", "stock:1", 1) == b"OK"
+    assert (ask(client, "DBSIZE"), counted(clients)) == (LARGE + 1, 2 * LARGE + 1)
+    cluster.kill(4)
+    cluster.world.run(3_000)
+    assert counted(clients) == 2 * LARGE + 1
+    cluster.nodes[3].filling.begin()
+    assert counted(clients) is None
+
+
+def test_registers_that_a_replica_has_missed_are_counted() -> None:
+    clients = Clients(3)
+    clients.cluster.kill(3)
+    clients.cluster.world.run(3_000)
+    client = filled(clients)
+    assert counted(clients) == 3 * LARGE + 1
+    clients.cluster.come_back(3)
+    assert ask(client, "DBSIZE") == 2 * LARGE + 1
+
+
+def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> None:
+    clients = Clients(5, ALWAYS_WRITABLE)
+    client, cluster = filled(clients), clients.cluster
+    for near in (1, 2, 3, 4):
+        cluster.cut(near, 5)
+    cluster.world.run(3_000)
+    assert ask(client, "FLUSHALL") == b"OK"
+    assert not isinstance(ask(clients.client(5), "KV.PUT", "carts:later", "v", "W", 1), str)
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert ask(client, "KEYS", "*") == [b"carts:later"]
+
+
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
+def test_a_flush_spares_read_only_buckets_a_running_load_and_the_keys_for_a_rollback(command: str) -> None:
+    clients = Clients(1)
+    client, node = filled(clients), clients.cluster.nodes[1]
+
+    def step(name: Any, staged: int = 0) -> Any:
+        return clients.cluster.call(partial(node.change_bucket_generation, b"carts", name, staged)).document
+
+    step("swap", step("stage")["staged"])
+    client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE)])
+    staged = step("stage")["staged"]
+    ask(client, "KV.BUCKET", "stock", "read_only=true")
+    assert ask(client, command) == b"OK" and ask(client, "DBSIZE") == LARGE
+    assert step("rollback")["staged"] == staged and ask(client, "GET", "carts:1") == b"1"
+
+
+def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
+    clients = Clients(1)
+    client = filled(clients)
+    ask(client, "KV.RESTORE", "HOLD", "30000")
+    assert ask(client, "FLUSHALL") != b"OK" and ask(client, "DBSIZE") == 2 * LARGE + 1
+
+
+def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients(1, level=1)
+    client, node = filled(clients), clients.cluster.nodes[1]
+    put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25
+    monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
+    assert ask(client, "FLUSHALL") == b"OK" and not refusals and ask(client, "DBSIZE") == 0

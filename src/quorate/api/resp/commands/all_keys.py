@@ -22,8 +22,8 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.core import steps
-from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.errors import CallerError
+from quorate.core.key_counts import CountRequest
 from quorate.core.keyspace import slot_of_name
 from quorate.core.limits import SLOTS
 from quorate.core.store import Admin, Failure
@@ -31,8 +31,8 @@ from quorate.data import listing
 from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
 
-COUNTED_KEYS_MAX: Final = 10_000
-"""DBSIZE is exact up to this many keys."""
+LISTED_KEYS_MAX: Final = 10_000
+"""DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""
 _OWN_SLOTS: Final = b"@slots"
 """The end of the name of a client that scans every node."""
 
@@ -71,33 +71,20 @@ async def keys(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    """Exact for a small database, and estimated for a large one."""
     pattern = _pattern(call)
-    count = await listing.count(call, pattern, COUNTED_KEYS_MAX)
-    if count > COUNTED_KEYS_MAX:
-        estimate = await _estimate(call, pattern)
-        count = await listing.count(call, pattern) if estimate is None else max(count, estimate)
-    return replies.integer(count)
 
+    def counts(bucket: bytes) -> bool:
+        return pattern.lists(bucket) and call.account.reads(bucket)
 
-async def _estimate(call: Call, pattern: KeyPattern) -> int | None:
-    """None if the nodes cannot give an estimate of all partitions."""
-    total, cursor = 0, ""
-    while call.connected:
-        request = SizesRequest(pattern.bucket, cursor)
-        page: SizesPage | Failure = await steps.Wait(partial(call.connection.server.store.bucket_sizes, request))
-        if isinstance(page, Failure) or not page.complete:
-            return None
-        total += sum([one.keys for one in page.buckets if pattern.lists(one.name) and call.account.reads(one.name)])
-        cursor = page.cursor
-        if not cursor:
-            break
-        await call.pause()
-    return total
+    count: int | None = await listing.count(call, pattern, LISTED_KEYS_MAX)
+    if count is not None and count > LISTED_KEYS_MAX:
+        request = CountRequest(pattern.bucket, counts, lambda: call.connected)
+        count = await steps.Wait(partial(call.connection.server.store.count_keys, request))
+    return replies.integer(await listing.count(call, pattern) if count is None else count)
 
 
 async def _drop(call: Call, buckets: list[bytes]) -> bool:
-    result: Admin | Failure = await steps.Wait(partial(call.connection.server.store.delete_buckets, buckets))
+    result: Admin | Failure = await steps.Wait(partial(call.connection.server.store.flush_buckets, buckets))
     if isinstance(result, Failure) and result.kind == "unknown":
         raise Failed(result)  # It may still take effect, and would then delete keys that were written after an OK.
     return not isinstance(result, Failure)

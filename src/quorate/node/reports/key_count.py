@@ -1,0 +1,173 @@
+"""Counts keys exactly, without sending them: each partition is counted at one replica, the nearest to the asker.
+
+One replica has all keys only if it lacks no writes. So there is no count while a member is being filled, receives
+hints, or partitions move. The caller then lists the keys with a quorum.
+
+A replica does not know which registers it has missed. So a majority looks at those, and must find the same keys.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+from xxhash import xxh32_intdigest
+
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL
+from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
+from quorate.core.buckets import DEFAULTS
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.envelope import unpack
+from quorate.core.errors import StorageError
+from quorate.core.generations import lives
+from quorate.core.key_counts import CountRequest
+from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
+from quorate.core.limits import SCAN_CHUNK_BYTES
+from quorate.core.messages import CountAsk, CountReply, Status
+from quorate.core.ports import Space
+from quorate.core.record import decode_record
+from quorate.node.peers.steps import Wait, answers, pause, run, together
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.storage.bucket_ranges import first_bucket
+from quorate.node.view import BucketView, Placement
+
+CHUNK_RECORDS: Final = 256
+PAGE_MS: Final = 250
+TIMEOUT_MS: Final = 4_000
+RUNNING_MAX: Final = 16
+
+
+class _Tally:
+    def __init__(self) -> None:
+        self.counts: Counter[bytes] = Counter()
+        self.fingerprint = 0
+
+
+class KeyCount:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._filling = coordinator.filling
+        self._storage = coordinator.storage
+        self._running = 0
+        self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
+
+    def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
+        """See `core.store.ClusterAdmin.count_keys`."""
+        run(self._total(request), reply)
+
+    async def _total(self, request: CountRequest) -> int | None:
+        view = self._view
+        if view.metadata.level < BUCKET_GENERATIONS_LEVEL or view.ring.transition is not None:
+            return None
+        members = [self._ports.number, *filter(self._peers.usable, view.other_numbers)]
+        ask = CountAsk(0, view.version, members, request.bucket, b"", 0)
+        buckets = [view.bucket(request.bucket)] if request.bucket else [view.bucket(DEFAULTS), *view.named().values()]
+        buckets = list({(bucket.scheme, bucket.r, bucket.serialised): bucket for bucket in buckets}.values())
+        majority = max([bucket.r for bucket in buckets if bucket.serialised], default=1)
+        asks = [msgspec.structs.replace(ask, rank=rank) for rank in range(majority)]
+        if not all(self._counter(bucket, place, asks[-1]) for bucket in buckets for place in bucket.placements):
+            return None
+        first, *others = [await self._of_all(one, request) for one in asks]
+        if first is None or any(other is None or other[1] != first[1] for other in others):
+            return None
+        return first[0]
+
+    async def _of_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
+        """(keys, fingerprint)"""
+        found = await together(Wait(partial(run, self._of_member(member, ask, request))) for member in ask.members)
+        sums = [one for one in found if one is not None]
+        return None if None in found else (sum(one[0] for one in sums), sum(one[1] for one in sums))
+
+    async def _of_member(self, member: int, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
+        total = fingerprint = 0
+        while request.is_wanted():
+            page = await self._page_of(member, ask)
+            if page is None or page.status != Status.OK:
+                break
+            total += sum([keys for stored, keys in page.counts if request.counts(bucket_name(stored))])
+            fingerprint += page.fingerprint
+            if not page.next_key:
+                return total, fingerprint
+            ask = msgspec.structs.replace(ask, start=page.next_key)
+        return None
+
+    async def _page_of(self, member: int, ask: CountAsk) -> CountReply | None:
+        if member == self._ports.number:
+            return await self._page(ask)
+        found = await answers(self._peers, [member], lambda number: msgspec.structs.replace(ask, id=number), TIMEOUT_MS)
+        return found.get(member)
+
+    def _on_ask(self, member: int, message: CountAsk, age_ms: float) -> None:
+        def send(reply: CountReply) -> None:
+            self._ports.transport.send(member, reply)
+
+        run(self._page(message), send)
+
+    def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
+        """The replica that counts a partition; 0 if too few are in reach."""
+        region_of = self._view.region_of
+        asked = [member for member in placement.keepers if member in ask.members]
+        if bucket.serialised:
+            asked = [member for member in asked if member in placement.replicas]
+        asked.sort(key=lambda member: region_of.get(member) != region_of.get(ask.members[0]))
+        rank = min(ask.rank, bucket.r - 1) if bucket.serialised else 0
+        return asked[rank] if rank < len(asked) else 0
+
+    async def _page(self, ask: CountAsk) -> CountReply:
+        if self._running >= RUNNING_MAX:
+            return CountReply(ask.id, Status.OVERLOADED, [], b"", 0)
+        self._running += 1
+        try:
+            tally = _Tally()
+            start, ends_ms = ask.start, self._ports.clock.monotonic_ms() + PAGE_MS
+            self._storage.commits.flush()
+            while self._view.serves and self._view.version == ask.ring_version and not self._filling.lacks_writes():
+                start = self._step(ask, start, tally)
+                is_full = len(tally.counts) >= BUCKETS_PER_PAGE_MAX
+                if not start or is_full or self._ports.clock.monotonic_ms() >= ends_ms:
+                    return CountReply(ask.id, Status.OK, list(tally.counts.items()), start, tally.fingerprint)
+                await pause(self._ports, 0)
+        except (StorageError, msgspec.DecodeError):
+            pass  # Another replica may have the record that cannot be read.
+        finally:
+            self._running -= 1
+        return CountReply(ask.id, Status.FENCED, [], b"", 0)
+
+    def _step(self, ask: CountAsk, start: bytes, tally: _Tally) -> bytes:
+        """Count some keys of one bucket in one partition. Returns where to continue; empty at the end."""
+        view = self._view
+        prefix = first_bucket(self._ports.engine, start, view.ring.partitions.to_bytes(2, "big"))
+        if not prefix:
+            return b""
+        partition, stored = int.from_bytes(prefix[:2], "big"), prefix[3:]
+        if ask.bucket:
+            live = view.bucket_generations.live(ask.bucket)
+            if prefix != (wanted := storage_key(partition, live, b"")):
+                return wanted if prefix < wanted else storage_key(partition + 1, live, b"")
+        bucket = view.bucket(stored)
+        is_counted = view.bucket_generations.is_live(stored) and (bucket.serialised or not ask.rank)
+        if not is_counted or self._counter(bucket, bucket.placements[partition], ask) != self._ports.number:
+            return prefix_end(prefix)
+        return self._count_chunk(max(start, prefix), prefix, bucket, tally)
+
+    def _count_chunk(self, start: bytes, prefix: bytes, bucket: BucketView, tally: _Tally) -> bytes:
+        partitions, now_ms = self._view.ring.partitions, self._ports.clock.wall_ms()
+        size_bytes = 0
+        for index, (key, stored) in enumerate(self._ports.engine.scan(Space.DATA, start, prefix_end(prefix))):
+            if not is_storage_key(key, partitions):
+                continue
+            if index >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                return key
+            size_bytes += len(stored)
+            record = decode_record(unpack(key, stored)[2])
+            if lives(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms):
+                tally.counts[prefix[3:]] += 1
+                tally.fingerprint += xxh32_intdigest(key) if bucket.serialised else 0
+        return prefix_end(prefix)
