@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 from redis import Redis
 
+from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.main import run
+from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 from tests.programs import find
 
@@ -154,3 +156,26 @@ def test_a_cluster_is_not_copied_onto_itself(shared_cluster: Cluster, run_import
     code, error = run_import(f"redis://{shared_cluster.address(2)}")
     assert code == 1
     assert "quorate export" in error
+
+
+def test_writes_with_an_unknown_outcome_are_not_doubled(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    redis, port = start_redis()
+    redis.rpush("queue:a", "x", "y")
+    redis.set("queue:large", b"x" * 3_000_000)
+    assert shared_cluster.cli("bucket", "set", "queue", "conflicts=none").returncode == 0
+    each, lost = Server.each, []
+
+    def losing_a_reply(self: Server, commands: Iterable[Command], *window: int) -> Iterator[Any]:
+        sent = list(commands)
+        replies = list(each(self, sent, *window))
+        if not lost and any(command[0] == b"RPUSH" for command in sent):
+            lost.append(replies)
+            raise Unavailable("the connection was closed")
+        return iter(replies)
+
+    monkeypatch.setattr(Server, "each", losing_a_reply)
+    code, result = run_import(f"redis://127.0.0.1:{port}/0")
+    assert (code, len(lost), result["imported"], result["updated"]) == (0, 1, 2, 0)
+    assert client_of(shared_cluster).lrange("queue:a", 0, -1) == [b"x", b"y"]
