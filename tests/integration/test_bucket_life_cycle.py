@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 from pathlib import Path
 from typing import Any
@@ -43,7 +44,8 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
         link.command("KV.BUCKET", "p", "read_only=true")
         first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))
         run(cluster, "bucket", "load", "p", *first, "--key", "id")
-        run(cluster, "bucket", "load", "p", rows(tmp_path / "3.jsonl", ("c", 2)), "--key", "id")
+        packed = gzip.compress(rows(tmp_path / "3.jsonl", ("c", 2)).read_bytes())
+        assert cluster.cli("bucket", "load", "p", "-", "--key", "id", stdin=packed).returncode == 0
         assert prices() == [None, None, 2]
         for write in (("SET", "p:a", "x"), ("DEL", "p:c"), ("EXPIRE", "p:c", 1), ("KV.DROP", "p")):
             with pytest.raises(CallerError, match="read-only"):

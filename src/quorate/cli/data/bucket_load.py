@@ -6,12 +6,12 @@ import asyncio
 import json
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
 
@@ -19,15 +19,19 @@ from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.connections.staging import replacing
-from quorate.cli.import_export.commands import concurrency_option, patience_option
+from quorate.cli.import_export.commands import concurrency_option, open_any_rows, patience_option
+from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.dynamodb_rows import TableRows
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress
-from quorate.cli.import_export.rows import Row, Rows, open_rows
+from quorate.cli.import_export.rows import Row, Rows
+from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.core.errors import CallerError
 
 COLLECTION_TYPES = "application/vnd.quorate."
 UNCHANGED = "The bucket is unchanged"
+OpenFile = Callable[[Path], AbstractContextManager[tuple[Rows, int]]]
 
 
 @click.command(
@@ -38,9 +42,14 @@ UNCHANGED = "The bucket is unchanged"
 )
 @click.argument("bucket")
 @click.argument(
-    "files", nargs=-1, required=True, metavar="FILE...", type=click.Path(exists=True, dir_okay=False, path_type=Path)
+    "files",
+    nargs=-1,
+    required=True,
+    metavar="FILE...",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
 )
 @click.option("--key", "key_field", metavar="FIELD", help="Load rows of another program, with their keys in FIELD.")
+@layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")
 @concurrency_option
 @patience_option
@@ -49,6 +58,7 @@ def load_command(
     bucket: str,
     files: tuple[Path, ...],
     key_field: str | None,
+    layout: Layout,
     allow_empty: bool,
     concurrency: int,
     patience_s: float,
@@ -64,52 +74,71 @@ def load_command(
     """
     name, began = bucket_bytes(bucket), time.monotonic()
 
-    async def load(staged: int) -> int:
+    async def load(staged: int, open_file: OpenFile) -> int:
         patience = Patience(patience_s)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
-            loader = _Loader(BucketSink(access, name, staged), patience, concurrency, key_field)
+            loader = _Loader(BucketSink(access, name, staged), patience, concurrency, key_field, open_file)
             count = sum([await loader.store(file) for file in files])
             if not (count or allow_empty):
                 raise CallerError(f"the files have no rows. {UNCHANGED}. To empty it, add --allow-empty")
             await loader.verify(files)
             return count
 
-    with replacing(name, node, password) as staged:
-        rows = asyncio.run(load(staged))
+    with ExitStack() as pipes, replacing(name, node, password) as staged:
+        rows = asyncio.run(load(staged, _Opener(name, key_field, layout, pipes).rows))
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
     show_document(document, as_json, _print)
-
-
-def _size(file: Path) -> int:
-    return file.stat().st_size
 
 
 def _print(document: dict[str, Any]) -> None:
     click.echo(f"loaded {document['rows']} rows into {document['bucket']} in {document['seconds']} s")
 
 
+class _Opener:
+    """Each file is read twice: to store it, and to verify it. So the copy of a pipe stays open."""
+
+    def __init__(self, bucket: bytes, key_field: str | None, layout: Layout, pipes: ExitStack) -> None:
+        self._bucket = bucket
+        self._key_field = key_field
+        self._layout = layout
+        self._pipes = pipes
+        self._copies: dict[Path, BinaryIO] = {}
+
+    @contextmanager
+    def rows(self, file: Path) -> Iterator[tuple[Rows, int]]:
+        """The rows, and their size in bytes."""
+        with ExitStack() as stack:
+            try:
+                if file != STDIN and file.is_file():
+                    source = stack.enter_context(open_saved(file, self._layout))
+                elif file in self._copies:
+                    source = self._copies[file]
+                else:
+                    source = self._copies[file] = self._pipes.enter_context(open_saved(file, self._layout))
+                rows = open_any_rows(file, source, self._bucket, self._key_field, self._layout)
+                if isinstance(rows, TableRows):
+                    raise CallerError("load a DynamoDB table with `quorate import`")
+            except CallerError as error:
+                raise CallerError(f"{error}. {UNCHANGED}") from None
+            yield rows, size_of(source)
+
+
 class _Loader:
-    def __init__(self, sink: BucketSink, patience: Patience, concurrency: int, key_field: str | None) -> None:
+    def __init__(
+        self, sink: BucketSink, patience: Patience, concurrency: int, key_field: str | None, open_file: OpenFile
+    ) -> None:
         self._sink = sink
         self._patience = patience
         self._concurrency = concurrency
         self._key_field = key_field
-
-    @contextmanager
-    def _rows(self, file: Path) -> Iterator[Rows]:
-        try:
-            source = file.open("rb")
-        except OSError as error:
-            raise CallerError(f"cannot read {file}: {error.strerror}. {UNCHANGED}") from None
-        with source:
-            yield open_rows(file, source, self._key_field)
+        self._rows = open_file
 
     async def store(self, file: Path) -> int:
         """Returns the number of rows. Raises `CallerError` at the first batch with one that cannot be stored."""
         with (
-            self._rows(file) as rows,
+            self._rows(file) as (rows, size),
             tempfile.TemporaryDirectory() as folder,
-            progress_bar(_size(file)) as bar,
+            progress_bar(size) as bar,
         ):
             wanted = Progress("", self._key_field, "load", rows.offset, rows.line)
             journal = Journal.open(Path(folder, "journal"), Path(folder, "rejects"), wanted)
@@ -127,7 +156,7 @@ class _Loader:
         """Raise `CallerError` unless each key holds its last row."""
         differing: dict[bytes, str] = {}
         for file in files:
-            with self._rows(file) as rows, progress_bar(_size(file)) as bar:
+            with self._rows(file) as (rows, size), progress_bar(size) as bar:
                 remaining = (row for row in rows if isinstance(row, Row))
                 while batch := list(islice(remaining, self._concurrency)):
                     found = await asyncio.gather(*map(self._is_stored, batch))
