@@ -15,6 +15,7 @@
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
 #   make wheel     build packages in dist/: one with the compiled modules for this platform, one for all
 #   make bench     measure a running cluster
+#   make instructions  fail if a put or get needs over 3% more instructions than in the last release
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes
 #   make lock      update the lock files after a change of pyproject.toml (ARGS=--upgrade: and all that it leaves open)
@@ -48,7 +49,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-slow test-compiled releases foreign lowest check static format docs client wheel bench sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-slow test-compiled releases foreign lowest check static format docs client wheel bench instructions sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -144,6 +145,10 @@ wheel: compile
 # Needs a running cluster: `make run` in another terminal.
 bench: compile
 	$(BIN)/quorate bench $(ARGS)
+
+# Needs valgrind and libfaketime. The release is kept in build/instructions.
+instructions: $(TOOLS) compile
+	$(BIN)/python benchmarks/instructions.py $(ARGS)
 
 # Half an hour on two cores. `make sim FIRST=1 ARGS='--faults wipe,power'` chooses; build/sim.json tells what came of it.
 sim: compile

@@ -1,10 +1,12 @@
 """Count the instructions that three nodes execute for one request, here and in a release.
 
-    python benchmarks/instructions.py --release PATH [--requests 256] [--keep FOLDER]
+    python benchmarks/instructions.py [--release PATH] [--requests 256] [--keep FOLDER]
 
-PATH is a checkout of the release after `make compile`. Exits with 1 if put, get, HSET or the conditional put needs over
-3% more instructions here. Unlike times, the counts hardly depend on what else the machine does. They leave out the
-kernel, reading the clock, and waiting for memory.
+Exits with 1 if put, get, HSET or the conditional put needs over 3% more instructions here. PATH is a checkout after
+`make compile`. By default, the last release is taken from the git history and compiled once, in build/instructions.
+
+Unlike times, the counts hardly depend on what else the machine does. They leave out the kernel, reading the clock, and
+waiting for memory.
 
 The nodes run under callgrind (Debian: apt install valgrind libfaketime), which is about 50 times slower. Their clocks
 almost stand still, or timeouts and periodic work would distort the counts. One connection sends 16 requests at a time,
@@ -33,6 +35,10 @@ from typing import Any
 
 import hiredis
 from local_nodes import free_base_port, say
+
+sys.path.append(str(Path(__file__).parents[1]))
+
+from tests.releases.installed import RELEASES, ROOT, git
 
 GROWTH_MAX = 1.03
 GUARDED = ("put", "get", "HSET", "conditional put")
@@ -80,13 +86,14 @@ def limit() -> tuple[str, str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", type=Path, required=True, help="a compiled checkout with its .venv")
+    parser.add_argument("--release", type=Path, help="a compiled checkout with its .venv (default: the last release)")
     parser.add_argument("--requests", type=int, default=256, help="of each kind")
     parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
     options = parser.parse_args()
     if not shutil.which("valgrind"):
         raise SystemExit("valgrind is missing")
-    pythons = {"release": str(options.release.absolute() / ".venv/bin/python"), "here": sys.executable}
+    checkout = options.release or last_release()
+    pythons = {"release": str(checkout.absolute() / ".venv/bin/python"), "here": sys.executable}
     for python in pythons.values():
         check_compiled(python)
     rounds = max(1, options.requests // KEYS)
@@ -100,6 +107,21 @@ def main() -> int:
     if grown:
         say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
     return int(bool(grown))
+
+
+def last_release() -> Path:
+    """A compiled checkout of it, for the same interpreter."""
+    commit = RELEASES[-1].commit
+    folder = ROOT / "build" / "instructions" / commit
+    if not (folder / ".compiled").exists():
+        say(f"Installing and compiling the release {commit}, which takes a few minutes")
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        subprocess.run(["tar", "-x", "-C", folder], input=git("archive", commit), check=True)
+        subprocess.run(["make", "-C", folder, "compile", f"PYTHON={sys.executable}"], check=True)
+        check_compiled(str(folder / ".venv/bin/python"))
+        (folder / ".compiled").touch()
+    return folder
 
 
 def check_compiled(python: str) -> None:
