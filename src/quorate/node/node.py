@@ -7,6 +7,7 @@ very class. The constructor loads what is persisted; `start` makes the node read
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -458,7 +459,7 @@ class Node:
         self.ring_service.on_ring.append(self.indexes.on_ring)
 
     def _register_handlers(self) -> None:
-        self._forwards_seen: dict[tuple[int, int], bool] = {}
+        self._forwards_seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
         on_reply = self.peers.dispatch.on_reply
         exchanges = self.exchanges
         replica, inspection = self.replica, self.inspection
@@ -541,7 +542,7 @@ class Node:
             return False
         seen[(member, number)] = True
         if len(seen) > FORWARDS_SEEN_MAX:
-            del seen[next(iter(seen))]
+            seen.popitem(last=False)  # A plain dict would scan all removed entries to find its first.
         return True
 
     def _check_disk(self) -> None:
