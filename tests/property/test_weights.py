@@ -7,13 +7,24 @@ from hypothesis import strategies as st
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
-from quorate.core.messages import ForwardPut, ForwardReply, HintedWrite, Message, Write
+from quorate.core.messages import (
+    ForwardPut,
+    ForwardReply,
+    HintedWrite,
+    Message,
+    RegisterAccept,
+    RegisterAsk,
+    RegisterReply,
+    Write,
+)
 from quorate.core.record import Context, Sibling
+from quorate.core.record_types import Ballot
 from quorate.core.store import GetResult, PutRequest
 from quorate.core.wire.codec import encode_messages, weigh
 
 MOST = (1 << 64) - 1
 KEY = b"k" * KEY_BYTES_MAX
+BALLOT = Ballot(MOST, MOST, MOST, MOST)
 TYPE = "t" * CONTENT_TYPE_BYTES_MAX
 
 
@@ -24,6 +35,9 @@ def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblin
     messages: list[Message] = [
         Write(MOST, MOST, MOST, KEY, value, MOST, MOST),
         HintedWrite(MOST, MOST, MOST, MOST, KEY, value, MOST),
+        RegisterAsk(MOST, MOST, MOST, KEY, BALLOT, MOST),
+        RegisterAccept(MOST, MOST, MOST, KEY, value),
+        RegisterReply(MOST, MOST, BALLOT, MOST, value, True),
         ForwardPut(MOST, MOST, MOST, PutRequest(b"b" * 64, KEY, value, TYPE, context, operation=MOST)),
         ForwardReply(MOST, GetResult(context, [sibling] * siblings)),
     ]

@@ -101,6 +101,11 @@ def generation_of(record: Record, now_ms: int) -> Generation:
 def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -> Generation:
     """The generation that strings and the cells `LATEST` and `EXPIRY` (`heads`) claim, with what lives of `values`."""
     found = Generation(siblings, values)
+    if len(heads) == 1 and not siblings:  # The usual collection: one claim, so there is nothing to decide.
+        only = heads[0].value
+        if isinstance(only, Lifetime) and not only.keeps_expired and not 0 < only.expiry_ms <= now_ms:
+            found.since, found.expiry_ms, found.own = only.since, only.expiry_ms, only.own or heads[0].name == EXPIRY
+            return found
     claims = [_claim_of(cell, heads) for cell in heads]
     for one in siblings:
         own = own_expiry_ms(one.kind, one.expiry_ms) >= 0

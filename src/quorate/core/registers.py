@@ -189,9 +189,14 @@ def pending_of(record: Record | None) -> Pending | None:
     return record.pending if isinstance(record, Register) else None
 
 
+def may_have_pending(body: bytes) -> bool:
+    """Nearly always, the first byte of an encoded record shows that it has no field for an intent or marks."""
+    return bool(body) and body[0] >= _WITH_PENDING
+
+
 def pending_in(body: bytes) -> Pending | None:
-    """The intent and marks of an encoded record. Nearly always, its first byte shows that it has no field for them."""
-    if not body or body[0] < _WITH_PENDING:
+    """The intent and marks of an encoded record."""
+    if not may_have_pending(body):
         return None
     try:
         return decode_register(body).pending
@@ -227,4 +232,11 @@ class Majority:
 
 def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
     """Are `members` a majority of each side?"""
-    return all(2 * sum([number in members for number in side]) > len(side) for side in sides)
+    for side in sides:
+        count = 0
+        for number in side:
+            if number in members:
+                count += 1
+        if 2 * count <= len(side):
+            return False
+    return True

@@ -11,7 +11,7 @@ So the session applies the rules that are the same for every command and protoco
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
-from copy import copy
+from functools import partial
 from math import ceil
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
@@ -112,7 +112,8 @@ class Session:
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """A session of the same client with an outcome of its own, optionally inside a transaction."""
-        session = copy(self)
+        session = object.__new__(type(self))  # `copy.copy` takes ten times as long.
+        session.__dict__.update(self.__dict__)
         session.has_written, session.progress = False, ""
         if workspace is not None:
             session.store = session.workspace = workspace
@@ -137,7 +138,7 @@ class Session:
     async def get(self, key: Key, r: int = 0) -> GetResult:
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self.left_ms())
-        answer: GetResult | Failure = await steps.Wait(lambda resume: self.store.get(request, resume))
+        answer: GetResult | Failure = await steps.Wait(partial(self.store.get, request))
         return _checked(answer)
 
     async def get_before_write(self, key: Key) -> GetResult:
@@ -153,7 +154,7 @@ class Session:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
         size = _size_of_request(request)
         self.hold(size)
-        answer: PutResult | Failure = await steps.Wait(lambda resume: self.store.put(request, resume))
+        answer: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
@@ -222,4 +223,7 @@ def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
     """False if the put's condition failed, or if it only removes cells that were absent."""
     if not result.done:
         return False
-    return not request.changes or any(result.outcomes) or any(change.action != REMOVE for change in request.changes)
+    for change in request.changes:
+        if change.action != REMOVE:
+            return True
+    return not request.changes or any(result.outcomes)

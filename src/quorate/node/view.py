@@ -230,6 +230,7 @@ class ClusterView:
     def take_over(self, metadata: ClusterMetadata) -> None:
         """Go by `metadata` from now on."""
         self.metadata = metadata
+        self.level = metadata.level
         self.bucket_generations = metadata.bucket_generations
         self.has_bucket_generations = metadata.bucket_generations.changed > 0
         """False until a bucket is deleted or replaced: every bucket is then stored under its name."""

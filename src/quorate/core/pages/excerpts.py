@@ -8,7 +8,6 @@ and which type it has, and what they do to the stand-ins is then done to the cel
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import count
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
@@ -133,8 +132,14 @@ class Excerpt:
         if exact:
             rest = tree.edited(self._pages, paged.root, dict.fromkeys(named), paged.fanout)
             times = list(tree.summary(self._pages, rest)[3:])
-        free = (name for number in count() if (name := b"%b%d" % (top.name, number)) not in names)
-        return tuple([Cell(next(free), ACTOR_MAX, 1, time) for time in times])
+        cells: list[Cell] = []
+        number = 0
+        while len(cells) < len(times):
+            name = b"%b%d" % (top.name, number)
+            number += 1
+            if name not in names:
+                cells.append(Cell(name, ACTOR_MAX, 1, times[len(cells)]))
+        return tuple(cells)
 
     def whole(self, excerpt: Record, built_on: Record) -> Record:
         """The record that `excerpt` is part of, after a write on the excerpt `built_on`.

@@ -8,7 +8,7 @@ memory as they have bytes, so the messages of a large body are decoded one after
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -31,6 +31,9 @@ from quorate.core.messages import (
     Published,
     Read,
     ReadReply,
+    RegisterAccept,
+    RegisterAsk,
+    RegisterReply,
     Write,
     WriteReply,
 )
@@ -46,6 +49,11 @@ CELL_BYTES: Final = 48
 """More than a cell or a change of one takes beside its name and value."""
 LARGE_BODY_BYTES: Final = 256 * KIB
 """The messages of a body from this size on are decoded one after the other."""
+_HAS_BODY: Final[dict[type, bool]] = {
+    **dict.fromkeys([Read, RegisterAsk, WriteReply], False),
+    **dict.fromkeys([FarWrite, HintedWrite, ReadReply, RegisterAccept, RegisterReply, Write], True),
+}
+"""The frequent messages. Apart from a `body`, each fits into `LIGHT_BYTES`."""
 
 encode_messages: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Annotated[list[Message], msgspec.Meta(max_length=MESSAGES_MAX)]).decode
@@ -83,12 +91,10 @@ def weigh(message: Message) -> int:
     for a value of megabytes would be done twice.
     """
     # Exact types: `isinstance` on these classes is several times slower when the answer is no.
-    if type(message) is WriteReply or type(message) is Read:
-        return LIGHT_BYTES
-    if type(message) is Write or type(message) is ReadReply:
-        return LIGHT_BYTES + len(message.body)
-    if type(message) is HintedWrite or type(message) is FarWrite:
-        return LIGHT_BYTES + len(message.body)
+    has_body = _HAS_BODY.get(type(message))
+    if has_body is not None:
+        known: Any = message
+        return LIGHT_BYTES + len(known.body) if has_body else LIGHT_BYTES
     if type(message) is PagesPush:
         return LIGHT_BYTES + 20 * len(message.sources) + sum([len(page) + 5 for page in message.pages])
     if type(message) is Published:

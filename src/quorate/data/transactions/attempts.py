@@ -7,6 +7,7 @@ them (`node.transactions.gate`). The oldest ticket goes first, so every transact
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -116,7 +117,7 @@ class Attempts:
         transactions = self.transactions
         request = CommitRequest(writes, reads, self._ticket, self._waited_ms(), self._session.resolve_ms)
         assert transactions is not None, "the caller has checked the feature level"
-        result = await steps.Wait[CommitResult | Failure](lambda resume: transactions.commit(request, resume))
+        result: CommitResult | Failure = await steps.Wait(partial(transactions.commit, request))
         if isinstance(result, Failure):
             raise Failed(result)
         if result.done:

@@ -6,6 +6,8 @@ sent.
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorate.core.causality.actor import member_of
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX
@@ -19,6 +21,11 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.storage.register_store import Held, marker_after
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
+
+_OK: Final = int(Status.OK)
+_FENCED: Final = int(Status.FENCED)
+_STALE_RING: Final = int(Status.STALE_RING)
+_DAMAGED: Final = int(Status.DAMAGED)
 
 
 class Acceptor:
@@ -52,7 +59,7 @@ class Acceptor:
             self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
         body = b"" if held.digest == message.digest else held.body
-        reply = RegisterReply(message.id, Status.OK, promised, held.digest, body, self._registers.votes(key, held))
+        reply = RegisterReply(message.id, _OK, promised, held.digest, body, self._registers.votes(key, held))
         if ballot == NO_BALLOT:
             self._registers.when_synced(key, self._on_durable, (member, reply))
             return
@@ -85,12 +92,13 @@ class Acceptor:
         if register.ballot < promised:
             self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
-        reply = (member, RegisterReply(message.id, Status.OK))
+        reply = (member, RegisterReply(message.id, _OK))
         if held.body == message.body:
             self._commits.wait(synced, self._on_durable, reply)
         else:
             marker = marker_after(held, register.clock)
             self._registers.note_operations(key, held, register)
+            self._registers.remember(key, message.body, register)
             self._registers.write(key, message.body, register.ballot, held, marker, synced, self._on_durable, reply)
 
     def _held_for(self, member: int, message: RegisterAsk | RegisterAccept, age_ms: float) -> Held | None:
@@ -98,16 +106,16 @@ class Acceptor:
         if message.remaining_ms <= age_ms:
             self._count("expired_requests_dropped")
             return None
-        status = Status.FENCED
+        status = _FENCED
         if message.ring_version != self._view.version:
             if self._rings.admits(member, message, age_ms) is None:
                 return None
-            status = Status.STALE_RING
+            status = _STALE_RING
         elif not self._fence.reason and self._view.serves:
             try:
                 return self._registers.held(message.key)
             except DamagedRecord:
-                status = Status.DAMAGED
+                status = _DAMAGED
             except (StorageError, Overloaded):
                 pass
         self._send(member, RegisterReply(message.id, status))
@@ -115,7 +123,7 @@ class Acceptor:
 
     def _on_durable(self, answer: tuple[int, RegisterReply], durable: bool) -> None:
         member, reply = answer
-        self._send(member, reply if durable else RegisterReply(reply.id, Status.FENCED))
+        self._send(member, reply if durable else RegisterReply(reply.id, _FENCED))
 
 
 def _check_ballot(member: int, ballot: Ballot, ring_version: int) -> None:

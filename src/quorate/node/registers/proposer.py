@@ -59,6 +59,7 @@ BACKOFF_MS: Final = 8
 BACKOFF_MAX_MS: Final = 200
 OUTBID_WAIT_MS: Final = 30
 """How long an outbid proposer still waits for the remaining replicas."""
+_OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
@@ -214,7 +215,7 @@ class RegisterOperation:
     def _value_of(self, base: Record | None) -> tuple[RegisterValue, OwnEvents]:
         coordinator = self._coordinator
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
-        ttl_ms, level = self._bucket.ttl_ms, coordinator.view.metadata.level
+        ttl_ms, level = self._bucket.ttl_ms, coordinator.view.level
         paging = (coordinator.storage.pages.of(self._key), coordinator.ports.options.page_fanout)
         return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level, *paging), events
 
@@ -287,7 +288,7 @@ class RegisterOperation:
             return
         if message.body and self._coordinator.storage.pages.defers(member, message, 0.0, self._key, message.body):
             return
-        if message.status == Status.OK:
+        if message.status == _OK:
             if not self._sent:
                 self._copies[member] = (self._register_in(message), message.votes)
             self._awaited.remove(member)

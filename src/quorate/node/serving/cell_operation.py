@@ -115,7 +115,7 @@ class CellOperation:
         if isinstance(plan, Failure):
             self._fail(plan)
             return
-        rules = Rules(bucket.ttl_ms, coordinator.view.metadata.level)
+        rules = Rules(bucket.ttl_ms, coordinator.view.level)
         has_read = self._settled or self._read_failure is not None
         is_first = placement.replicas[0] == coordinator.ports.number
         # After a failed read, the second round is the only way to learn what was missed.

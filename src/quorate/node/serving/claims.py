@@ -14,7 +14,7 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -50,10 +50,11 @@ def may_wait(request: PutRequest) -> bool:
     return request.changes[0].action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE) and request.step is None
 
 
-class _Claim(NamedTuple):
-    token: object
-    is_source: bool
-    since_ms: float
+class _Claim:
+    def __init__(self, token: object, is_source: bool, since_ms: float) -> None:
+        self.token = token
+        self.is_source = is_source
+        self.since_ms = since_ms
 
 
 class Claims:

@@ -451,7 +451,10 @@ class GetOperation(GetTally):
 
     def _merge(self) -> Record | None:
         """The join of all answers; sets `merged` and `digest`."""
-        digests = list(dict.fromkeys(self.answers.values()))
+        digests: list[int] = []
+        for digest in self.answers.values():
+            if digest not in digests:
+                digests.append(digest)
         if len(digests) == 1:
             self.digest = digests[0]
             self.merged = self.bodies[self.digest]

@@ -133,7 +133,7 @@ class NewVersions:
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
             now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
-            level = self._view.metadata.level
+            level = self._view.level
             kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
             if seen is None and level > 1:
                 kind = as_blind(kind)
@@ -214,7 +214,7 @@ class NewVersions:
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
         before = () if record is None else record.cells
-        if (before or context.marks) and writes_level_2(record, self._view.metadata.level):
+        if (before or context.marks) and writes_level_2(record, self._view.level):
             new = Record(
                 new.clock, new.siblings, with_marks(before, new.cells, context.marks, (actor, new.clock[actor]), time)
             )
@@ -241,7 +241,7 @@ class NewVersions:
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
         if event is not None:
             cells = sent.cells
-            marks = told.marks if writes_level_2(here, self._view.metadata.level) else ()
+            marks = told.marks if writes_level_2(here, self._view.level) else ()
             if event.time <= told.time or told.ended or marks:
                 event = replace(event, ended=latest_of(event.ended + told.ended))
                 event, marker = self._gone_on(

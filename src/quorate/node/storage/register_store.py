@@ -17,11 +17,19 @@ import msgspec
 
 from quorate.core.causality.actor import remembers
 from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.limits import KIB
 from quorate.core.ports import Engine
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Record, VersionVector
 from quorate.core.record_types import NO_BALLOT, Ballot, Pending, Register
-from quorate.core.registers import ballot_of, decode_register, is_later, operations_of, pending_in, register_of_peer
+from quorate.core.registers import (
+    ballot_of,
+    decode_register,
+    is_later,
+    may_have_pending,
+    operations_of,
+    register_of_peer,
+)
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.promises import Promises
 from quorate.node.storage.records import CommitCallback, RecordStore
@@ -42,6 +50,9 @@ class Held(NamedTuple):
 
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
+_DECODED_MAX: Final = 256
+_DECODED_BYTES_MAX: Final = 8 * KIB
+"""Of one encoded register that is kept decoded."""
 
 
 class RegisterStore:
@@ -51,6 +62,8 @@ class RegisterStore:
         self._commits = commits
         self._records = records
         self._view = view
+        self._decoded: dict[bytes, tuple[bytes, Register]] = {}
+        """Storage key → a recent register, encoded and decoded. A transaction writes a key twice in a row."""
         self.promises = Promises(engine, commits)
         self.syncing: dict[bytes, int] = {}
         """Storage key → how many copies were accepted that are to be synced first. A loss of power may take them back,
@@ -73,11 +86,27 @@ class RegisterStore:
             stored = self._records.read_written(key)
             if stored is None:
                 return _NOTHING
-            return Held(decode_register(stored[2]), stored[1], stored[0], stored[2])
+            return Held(self._decode(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
             if not self.abstains(key):
                 self.on_damaged(key)
             raise DamagedRecord(str(error)) from error
+
+    def _decode(self, key: bytes, body: bytes) -> Register:
+        """Raises `msgspec.DecodeError`."""
+        known = self._decoded.get(key)
+        if known is not None and known[0] == body:
+            return known[1]
+        register = decode_register(body)
+        self.remember(key, body, register)
+        return register
+
+    def remember(self, key: bytes, body: bytes, register: Register) -> None:
+        """`register` is the decoded `body`, and may be needed again soon."""
+        if len(body) <= _DECODED_BYTES_MAX:
+            if len(self._decoded) >= _DECODED_MAX:
+                self._decoded.clear()
+            self._decoded[key] = (body, register)
 
     def promised(self, key: bytes, held: Held) -> Ballot:
         """The greatest ballot that was promised or accepted."""
@@ -138,7 +167,10 @@ class RegisterStore:
 
     def note_pending(self, key: bytes, body: bytes) -> None:
         """`body` is what this node stores."""
-        pending = pending_in(body)
+        try:
+            pending = self._decode(key, body).pending if may_have_pending(body) else None
+        except msgspec.DecodeError:
+            pending = None
         if pending is not None:
             self.open[key] = pending
         elif self.open:

@@ -78,6 +78,16 @@ def test_set_with_a_lifetime(options: list[Any], milliseconds: int) -> None:
     assert session.call("TTL", "k") == -2
 
 
+@pytest.mark.parametrize("option", ["EX", "px", "Ex", "EXAT", "GET"])
+def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) -> None:
+    """With one option, SET takes a shorter path."""
+    for amount in ["1", "999999999", "9999999999", "0", "007", "-1", "+1", "1_0", "1.5", " 1", ""]:
+        alone, with_get = Session(), Session()
+        replies = alone.raw("SET", "k", "v", option, amount), with_get.raw("SET", "k", "v", option, amount, "GET")
+        assert replies == (b"+OK\r\n", b"$-1\r\n") or replies[0] == replies[1]
+        assert alone.call("PTTL", "k") == with_get.call("PTTL", "k")
+
+
 def test_set_without_a_lifetime_takes_the_buckets() -> None:
     session = Session()
     session.call("SET", "k", "v")

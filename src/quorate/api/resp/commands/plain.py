@@ -1,21 +1,26 @@
-"""The direct path of GET, and of SET without options: one request to the store, without a session or a coroutine.
+"""The direct path of GET, and of SET with at most a lifetime: one request to the store, without a session.
 
 `RespConnection.start` has checked the rights. In transactions and scripts, these commands run as `strings` has them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.data.lifetimes import BUCKET
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.strings import latest
 
 if TYPE_CHECKING:
     from quorate.api.resp.command import Handler
     from quorate.api.resp.connection import RespConnection
+
+_UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
+_DIGITS_MAX: Final = 9
+"""Any such number is a possible lifetime, in both units."""
 
 
 class PendingGet(PendingReply):
@@ -47,18 +52,27 @@ def get(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def set_or(general: Handler) -> Handler:
-    """The handler of SET. It leaves options and oversized values to `general`."""
+    """The handler of SET. It leaves other options, errors and oversized values to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         value = arguments[2]
         size = len(value)
-        if len(arguments) > 3 or size > connection.server.value_bytes_max:
+        ttl_ms = BUCKET if len(arguments) == 3 else _simple_ttl_ms(arguments)
+        if not ttl_ms or size > connection.server.value_bytes_max:
             general(connection, arguments)
             return
         bucket, key = connection.key(arguments[1])
         connection.held_bytes += size
         pending = PendingSet(connection, connection.resp3, size)
         connection.pending.append(pending)
-        connection.store.put(PutRequest(bucket, key, value), pending.on_result)
+        connection.store.put(PutRequest(bucket, key, value, "", None, 0, ttl_ms), pending.on_result)
 
     return handler
+
+
+def _simple_ttl_ms(arguments: list[bytes]) -> int:
+    """The lifetime if a valid EX or PX is the only option of this SET; otherwise 0."""
+    amount = arguments[-1]
+    if len(arguments) != 5 or len(amount) > _DIGITS_MAX or not amount.isdigit() or amount.startswith(b"0"):
+        return 0
+    return _UNITS_MS.get(arguments[3], 0) * int(amount)
