@@ -287,6 +287,14 @@ def peak_memory_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
+def resident_bytes() -> int:
+    """The memory that this process uses now. Without /proc, its peak."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    except OSError:
+        return peak_memory_bytes()
+
+
 def allow_open_files(wanted: int) -> int:
     """Raise the limit of open files towards `wanted`. Returns how many may be open, at most `wanted`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

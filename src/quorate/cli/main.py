@@ -45,6 +45,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "members": ("inspection.members", "List members and nodes that are waiting to join."),
         "ring": ("inspection.ring", "Show each node's share of the ring."),
         "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
+        "top": ("inspection.top", "Show hot keys, large keys and slow commands."),
         "hints": ("inspection.hints", "Show the writes that are stored for unreachable nodes."),
         "staleness": ("inspection.staleness", "Estimate how soon reads see writes, for every r and w."),
     },

@@ -23,6 +23,10 @@ class BucketSize(msgspec.Struct, frozen=True):
     """Keys that a read finds. Exact for a small bucket whose replicas agree."""
     size_bytes: int
     """Of one copy of these keys and their records, before compression."""
+    expiring: int = 0
+    """How many of the keys have a lifetime."""
+    mean_ttl_ms: int = 0
+    """The time that those have left, on average."""
 
 
 class SizesPage(msgspec.Struct, frozen=True):

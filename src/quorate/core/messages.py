@@ -626,6 +626,21 @@ class CensusReply(_Reply, frozen=True, tag=113):
     """(stored bucket, keys, bytes)"""
     upto: BucketOrAll
     """The last stored bucket that was looked at; empty: all were."""
+    lifetimes: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
+    """For each of `sizes`: (keys that have a lifetime, the mean of their milliseconds left)"""
+
+
+class ActivityAsk(_Message, frozen=True, tag=140):
+    """Send your part of a `TopDocument`, or else your `NodeHistory` (`core.activity`). From feature level 2."""
+
+    id: Count
+    top: bool
+    since_ms: Count
+
+
+class ActivityReply(_Reply, frozen=True, tag=141):
+    report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+    """JSON."""
 
 
 class CountAsk(_Message, frozen=True, tag=114):
@@ -729,6 +744,8 @@ Message = (
     | DroppedReply
     | CensusAsk
     | CensusReply
+    | ActivityAsk
+    | ActivityReply
     | CountAsk
     | CountReply
     | IndexAsk

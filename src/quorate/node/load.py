@@ -12,6 +12,7 @@ from quorate.core.admission.concurrency import TARGET_MS, ConcurrencyLimit
 from quorate.core.admission.read_latency import LatencyQuantile
 from quorate.core.measures import Measures
 from quorate.core.store import Failure
+from quorate.core.traffic import Traffic
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
 
@@ -43,6 +44,7 @@ class Load:
         "read_latency",
         "requests_made",
         "retries",
+        "traffic",
     )
 
     def __init__(self, ports: Ports, peers: Peers) -> None:
@@ -55,6 +57,7 @@ class Load:
         self.observed_every = 1
         """One request in so many is observed (see `request_outcomes`)."""
         self.measures = Measures(now_ms)
+        self.traffic = Traffic(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
         self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)
         self.background = BackgroundAdmission(now_ms)

@@ -60,7 +60,7 @@ from quorate.server.directory.newer_data import refuse_newer
 from quorate.server.directory.private_files import keep_private
 from quorate.server.directory.upgrading import upgrade_directory
 from quorate.server.network.certificates import ClientTls
-from quorate.server.network.client_ports import open_port
+from quorate.server.network.client_ports import Port, open_port
 from quorate.server.network.draining import drain
 from quorate.server.network.listeners import BACKLOG, bind
 from quorate.server.network.logins import make_logins
@@ -68,6 +68,7 @@ from quorate.server.network.peer_certificate import PeerCertificate, peer_tls
 from quorate.server.runtime.compactor import Compactor
 from quorate.server.runtime.loop_lag import LoopLag
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
+from quorate.server.runtime.recorder import Recorder
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode
@@ -271,6 +272,7 @@ class NodeProcess:
         backups = self._make_backups(node, scheduler)
         resp, http = self._make_interfaces(node, clock, scheduler, backups)
         self._make_changeable(node, resp, http)
+        recorder = _record_activity(node, resp, http, backups)
         lag = LoopLag(loop)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         transport.set_members(node.ring().members, node.ring().departed)
@@ -282,10 +284,9 @@ class NodeProcess:
         settle_allocator()
         self._report_ready()
         await self._stopping.wait()
-        client_server.close()
-        web_server.close()
-        await asyncio.gather(drain(resp), drain(http))
+        await _close((client_server, web_server), resp, http)
         lag.stop()
+        recorder.stop()
         await transport.stop()
         if backups is not None:
             backups.stop()
@@ -539,6 +540,19 @@ class NodeProcess:
         # Suspicion is left out: it ends without a change of peers, so no event would report its end.
         connected = [member.name for member in members if node.serves and node.connected(member.number)]
         self._events.emit("peers", connected=connected)
+
+
+async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer) -> None:
+    for port in ports:
+        port.close()
+    await asyncio.gather(drain(resp), drain(http))
+
+
+def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:
+    recorder = Recorder(node, resp.command_log, (lambda: None) if backups is None else backups.last)
+    resp.activity = http.activity = recorder.reports
+    resp.measures, http.command_log = node.measures, resp.command_log
+    return recorder
 
 
 def _log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None:

@@ -42,7 +42,9 @@ from quorate.api.logins import NOBODY, WRONG, Login, Logins, Outcome, Refusal
 from quorate.api.timeouts import Timeouts
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.core import limits
+from quorate.core.activity import Activity
 from quorate.core.admission.client_memory import ClientMemory
+from quorate.core.command_log import CommandLog
 from quorate.core.errors import CallerError
 from quorate.core.local_control import LocalControl
 from quorate.core.ports import Cancellable, Clock, Scheduler
@@ -108,6 +110,8 @@ class HttpListener(web.Server):
         self.metrics: Callable[[], tuple[str, bytes]] = lambda: ("text/plain; charset=utf-8", b"")
         """What /metrics answers: content type and text."""
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has gone.
+        self.command_log = CommandLog()
+        self.activity: Activity | None = None  # None in tests, and while the node is joining.
         self._dynamodb: Endpoint | None = None
         self._ring_version = -1  # The latest that was searched for tables.
         self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
@@ -214,7 +218,7 @@ class HttpListener(web.Server):
     # Inside.
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        request_id = self._id_of(request)
+        request_id, started_ms = self._id_of(request), self.clock.monotonic_ms()
         try:
             response = await self._answer(request, request_id)
         except Problem as problem:
@@ -236,7 +240,18 @@ class HttpListener(web.Server):
             response.headers["Server"] = "Quorate"
             if self.closing:
                 response.force_close()
+        if self.command_log.is_slow(duration_ms := self.clock.monotonic_ms() - started_ms):
+            self._log_slow(request, duration_ms)
         return response
+
+    def _log_slow(self, request: web.BaseRequest, duration_ms: float) -> None:
+        """Only requests for keys are logged, without their bodies."""
+        target = request.headers.get("X-Amz-Target") or request.raw_path
+        if "X-Amz-Target" in request.headers or (target.startswith("/v1/buckets/") and target.count("/") > 3):
+            arguments = [part.encode(errors="backslashreplace") for part in ("HTTP", request.method, target)]
+            address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
+            log = self.command_log
+            log.add(log.usage("http", False), arguments, duration_ms, self.clock.wall_ms(), address, b"")
 
     def _id_of(self, request: web.BaseRequest) -> str:
         """The id that the client gave the request, if it is one, so that its logs and these can be told together."""

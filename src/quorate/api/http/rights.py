@@ -16,12 +16,14 @@ from quorate.data.rights import Need, require
 NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
     **dict.fromkeys(("putValue", "deleteValue", "putCell", "deleteCell", "addToCell", "addToValue"), Need.WRITE),
+    **dict.fromkeys(("listEntries", "getEntry"), Need.READ),
+    "editEntry": Need.WRITE,
     "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
     "listBuckets": Need.NOTHING,  # It lists those that the user may read.
     **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
     **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),  # What it shows are calls again.
     **dict.fromkeys(("getCluster", "getStaleness", "getMembers", "getTransfers", "getHints"), Need.ADMIN),
-    **dict.fromkeys(("getRepair", "getLocal"), Need.ADMIN),
+    **dict.fromkeys(("getRepair", "getLocal", "getTop", "getHistory"), Need.ADMIN),
     **dict.fromkeys(("putBucket", "deleteBucket", "putDefaults", "actLocally"), Need.ACTION),
     **dict.fromkeys(("join", "leave", "replace", "weight", "relocate", "repair", "abort", "force"), Need.ACTION),
 }

@@ -7,10 +7,12 @@ request) stand in `COMMON`, and are not repeated.
 from __future__ import annotations
 
 from quorate.api.http import (
+    activity,
     buckets,
     cells,
     cluster,
     dashboard,
+    entries,
     health,
     local,
     metrics,
@@ -42,6 +44,7 @@ from quorate.api.http.documents import (
 )
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
+from quorate.core.activity import HistoryDocument, TopDocument
 from quorate.core.documents import (
     ClusterDocument,
     HintsDocument,
@@ -201,6 +204,19 @@ BUCKETS = (
     ),
 )  # fmt: skip
 
+ENTRIES = (
+    _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and lifetimes.",
+          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
+    _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
+          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, p.LIMIT, p.TIMEOUT_MS),
+    Route(
+        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its lifetime.", entries.edit_entry,
+        (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
+         _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
+    ),
+)  # fmt: skip
+
 CLUSTER = (
     _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, ClusterDocument),
     _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, RingDocument),
@@ -211,6 +227,9 @@ CLUSTER = (
           TransfersDocument),
     _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, HintsDocument),
     _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, RepairDocument),
+    _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", activity.get_top, TopDocument),
+    _look("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", activity.get_history,
+          HistoryDocument, activity.SINCE_MS),
     _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
           WhereDocument, p.BUCKET, p.KEY),
 )  # fmt: skip
@@ -290,6 +309,7 @@ ROUTES: tuple[Route, ...] = (
     *CELLS,
     *TRANSACTIONS,
     *BUCKETS,
+    *ENTRIES,
     *CLUSTER,
     *OPERATORS,
     *HEALTH,

@@ -102,4 +102,13 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     if command.run is None:
         return replies.error("ERR", f"'{command.name}' is not allowed from scripts")
     denied = call.connection.denial(command, arguments, call.account)
-    return denied or encoded(await call.outcome(command.run(call, arguments)))
+    usage, clock = call.connection.usage_of(command), call.database.clock
+    if denied:
+        usage.rejected += 1
+        return denied
+    started_ms = clock.monotonic_ms()
+    reply = encoded(await call.outcome(command.run(call, arguments)))
+    usage.calls += 1
+    usage.failed += reply.startswith(b"-")
+    usage.total_ms += clock.monotonic_ms() - started_ms
+    return reply

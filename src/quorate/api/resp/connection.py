@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from quorate.api.logins import Login
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.command import Command
+from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.deadlines import LATE, Late, time_left
 from quorate.api.resp.key_order import NO_KEYS, KeyOrder
 from quorate.api.resp.liveness import peer_closed
@@ -39,6 +39,7 @@ from quorate.api.resp.rights import check_rights
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.core import databases, limits
+from quorate.core.command_log import Usage
 from quorate.core.errors import CallerError, Overloaded
 from quorate.core.keyspace import split_name
 from quorate.core.record import Context
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from quorate.api.resp.subscriptions import Subscriber
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
+_ERROR_MARK: Final = 45  # "-"
 
 
 class Blocked(Protocol):
@@ -103,7 +105,7 @@ class RespConnection:
         self.held_bytes = 0
         self._counted_bytes = 0  # How much of that, and of what the client has not read, counts in `server.memory`.
         self.flush_due = False
-        self.connected_ms = self.received_ms = server.now_ms
+        self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
         self._age = FrameAge()  # Of commands that say when they were sent.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
@@ -456,6 +458,7 @@ class RespConnection:
 
     def _process(self) -> None:
         """Run the commands that have arrived, as far as the bounds allow."""
+        self.read_clock()
         try:
             while self._run_commands():
                 pass
@@ -524,10 +527,17 @@ class RespConnection:
         memory = self.server.memory
         read_before = memory.reading_bytes
         last = self.pending[-1] if self.pending else None
+        usage = self.usage_of(command)
+        is_replay = False
+        if not usage.direct:
+            self.read_clock()
+            is_replay = bool(self.prepared) and command.name == "exec"  # It fetches one reply of a transaction.
+        started_ms = self._clock_ms
         try:
             if not self.account.everything:
                 denied = check_rights(self, self.account, command, arguments)
                 if denied:
+                    usage.rejected += 1
                     self.reply(denied)
                     return
             command.handler(self, arguments)
@@ -542,6 +552,39 @@ class RespConnection:
             self.reply(LATE)
         except Overloaded as error:
             self.reply(replies.failure(Failure("overloaded", str(error), [], error.retry_after_ms)))
+        pending = self.pending[-1] if self.pending else None
+        if pending is not None and pending is not last and pending.usage is None and not is_replay:
+            pending.usage = usage
+            if pending.body is None:
+                pending.arguments = None if usage.waits else arguments
+                pending.started_ms = started_ms
+            elif not usage.waits:
+                self.measure(usage, arguments, started_ms, pending.body)
+            usage.calls += 1
+
+    def usage_of(self, command: Command) -> Usage:
+        log = self.server.command_log
+        usage = log.usages.get(command.name)
+        if usage is None:
+            return log.usage(command.name, BLOCKING in command.flags, "admin" in command.flags)
+        return usage
+
+    def read_clock(self) -> None:
+        """Direct commands are timed by the last reading: one when a pipeline arrives, and one in each turn of the loop
+        that answers some of it."""
+        self._clock_ms = self.server.clock.monotonic_ms()
+
+    def measure(self, usage: Usage, arguments: list[bytes], started_ms: float, body: bytes) -> None:
+        """A command has got its reply."""
+        if not usage.direct:
+            self.read_clock()
+        duration_ms = self._clock_ms - started_ms
+        usage.total_ms += duration_ms
+        if len(body) > 0 and body[0] == _ERROR_MARK:
+            usage.failed += 1
+        log = self.server.command_log
+        if log.is_slow(duration_ms):
+            log.add(usage, arguments, duration_ms, self.server.clock.wall_ms(), self.address, self.name)
 
     def _note_partial(self, commands_run: int) -> None:
         """Start the clock of a command that has arrived in part, and stop it once the command is whole."""

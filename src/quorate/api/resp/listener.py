@@ -18,6 +18,7 @@ from quorate.api.logins import Logins
 from quorate.api.resp import replies
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS, Command, CommandTable
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.key_counts import KeyCounts
 from quorate.api.resp.options import database_number
 from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
@@ -26,10 +27,13 @@ from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
 from quorate.api.timeouts import Timeouts
 from quorate.core import limits
+from quorate.core.activity import Activity
 from quorate.core.admission.client_memory import ClientMemory
 from quorate.core.backups import Backups
+from quorate.core.command_log import CommandLog
 from quorate.core.compaction import Compactions
 from quorate.core.errors import CallerError
+from quorate.core.measures import Measures
 from quorate.core.ports import Cancellable, Clock, Scheduler
 from quorate.core.store import Store
 from quorate.data.database import Database
@@ -69,34 +73,34 @@ class RespListener:
         self.value_bytes_max = value_bytes_max
         self.connections_max = connections_max
         self.timeouts = timeouts or Timeouts()
-        self.started_ms = self.now_ms = clock.monotonic_ms()
-        """Monotonic time as of the last sweep: exact enough for time limits, and free."""
+        self.started_ms = self.now_ms = clock.monotonic_ms()  # As of the last sweep: exact enough for time limits.
         self.topology = Topology(store)
         self.subscriptions = Subscriptions()
         store.on_published(self._on_published)
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts = Scripts()
-        self.pops_in_flight = 0
-        """Blocking pops that may have taken an element, and have neither delivered it nor put it back."""
+        self.pops_in_flight = 0  # Those that may have taken an element, and have neither delivered nor returned it.
         self.connections: dict[int, RespConnection] = {}  # By client id, in the order of their arrival.
-        self._strangers: dict[int, RespConnection] = {}
-        """Those that have not authenticated, or have run no command where there is no password."""
+        self._strangers: dict[int, RespConnection] = {}  # See `RespConnection.stranger`.
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has gone.
         self.compactions: Compactions | None = None  # None: the store is in memory, or this is a test.
         self.settings: Callable[[], Mapping[str, str]] = dict  # What CONFIG SET can change, as it is now.
         self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
         self.scheduler = scheduler
-        self._next_number = 1
+        self.command_log = CommandLog()
+        self.key_counts = KeyCounts(store, clock, scheduler)
+        self.activity: Activity | None = None  # None in tests, as is `measures`.
+        self.measures: Measures | None = None
+        self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[RespConnection] = []
         self._closed = False
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
 
     def connect(self) -> RespConnection:
         """A new connection's protocol object."""
-        number = self._next_number
-        self._next_number += 1
-        return RespConnection(self, number, self.commands.before_login)
+        self.connections_made += 1
+        return RespConnection(self, self.connections_made, self.commands.before_login)
 
     def close(self) -> None:
         """Read no more commands; each connection closes once its replies have left. Idempotent."""
@@ -226,7 +230,11 @@ class RespListener:
             connection.flush()
 
     def _sweep(self) -> None:
-        now_ms = self.now_ms = self.clock.monotonic_ms()
+        now_ms = self.clock.monotonic_ms()
+        commands = sum([usage.calls for usage in self.command_log.usages.values()])
+        self.commands_per_s = int(1000 * (commands - self._commands_before) / max(1.0, now_ms - self.now_ms))
+        self.now_ms = now_ms
+        self._commands_before = commands
         for connection in list(self.connections.values()):
             if connection.overdue(now_ms):
                 connection.abort()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from quorate.api.resp import replies
 from quorate.api.resp.waiting_commands import finish
+from quorate.core.command_log import Usage
 from quorate.core.errors import CallerError
 from quorate.core.store import Admin, Failure
 
@@ -27,7 +28,18 @@ Result = TypeVar("Result")
 class PendingReply:
     """The place of one reply."""
 
-    __slots__ = ("body", "connection", "held_bytes", "key", "kind", "resp3", "ticket")
+    __slots__ = (
+        "arguments",
+        "body",
+        "connection",
+        "held_bytes",
+        "key",
+        "kind",
+        "resp3",
+        "started_ms",
+        "ticket",
+        "usage",
+    )
 
     def __init__(self, connection: RespConnection, resp3: bool, held_bytes: int = 0) -> None:
         self.connection = connection
@@ -42,6 +54,10 @@ class PendingReply:
         self.kind = 0
         self.ticket: Ticket | None = None
         """Of a command on keys for which others may wait."""
+        self.usage: Usage | None = None
+        """Of its command, which began at `started_ms` with these `arguments`."""
+        self.arguments: list[bytes] | None = None
+        self.started_ms = 0.0
         connection.in_flight += 1
 
     def hold(self, size: int) -> None:
@@ -60,7 +76,11 @@ class PendingReply:
         connection.in_flight -= 1
         if not connection.flush_due:
             connection.flush_due = True
+            connection.read_clock()
             connection.server.flush_soon(connection)
+        if self.usage is not None and self.arguments is not None:
+            connection.measure(self.usage, self.arguments, self.started_ms, body)
+            self.arguments = None
         if self.key is not None:
             connection.key_order.alone.pop(self.key, None)
         elif self.ticket is not None:

@@ -100,6 +100,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("dbsize", "randomkey", "flushdb", "flushall"), Need.NOTHING),
     # What operators look at.
     **dict.fromkeys(("kv.status", "kv.staleness", "kv.transfers", "kv.members", "kv.users"), Need.ADMIN),
+    **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),  # They show the keys and values of all users.
     # What operators do.
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
     "config": _second({b"SET": Need.ACTION}, Need.ADMIN),

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from quorate.core.messages import (
+    ActivityAsk,
+    ActivityReply,
     CensusAsk,
     CensusReply,
     Collect,
@@ -80,6 +82,7 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     HoldsAsk: (HoldsReply,),
     Introduction: (IntroductionReply,),
     DroppedAsk: (DroppedReply,),
+    ActivityAsk: (ActivityReply,),
     CensusAsk: (CensusReply,),
     CountAsk: (CountReply,),
     StandingAsk: (StandingReply,),

@@ -14,15 +14,17 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from itertools import chain, repeat
 from typing import Final
 
 import msgspec
 
 from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
+from quorate.core.causality.dotted_version_vectors import live_siblings
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.generations import lives
+from quorate.core.generations import generation_of
 from quorate.core.keyspace import bucket_name, prefix_end
 from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.core.messages import CensusAsk, CensusReply, Status
@@ -53,6 +55,7 @@ class _Tally:
     def __init__(self) -> None:
         self.partitions = self.skipped = self.records = self.size_bytes = 0
         self.decoded = self.decoded_bytes = self.live = self.live_bytes = 0
+        self.expiring = self.ttl_ms = 0
 
     def add(self, key: bytes, stored: bytes, now_ms: int) -> None:
         size_bytes = len(key) + len(stored)
@@ -61,8 +64,10 @@ class _Tally:
         if self.decoded < DECODED_MAX or not self.live:
             self.decoded += 1
             self.decoded_bytes += size_bytes
-            is_live, in_pages = _look_at(key, stored, now_ms)
-            if is_live:
+            expiry_ms, in_pages = _look_at(key, stored, now_ms)
+            if expiry_ms is not None:
+                self.expiring += expiry_ms > 0
+                self.ttl_ms += max(0, expiry_ms - now_ms)
                 self.live += 1
                 self.live_bytes += size_bytes + in_pages
 
@@ -78,14 +83,30 @@ class _Tally:
         keys = self.records * self.live / self.decoded
         return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
 
+    def lifetimes(self) -> tuple[int, int]:
+        """(keys that have a lifetime, the mean time that they have left)"""
+        return round(self.estimate()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
 
-def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[bool, int]:
-    """(whether a read finds the key, the bytes that it has in pages)"""
+
+def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
+    """(the key's expiry, or None if a read finds nothing; the bytes that it has in pages)"""
     try:
         record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
-        return True, 0  # Another replica probably has it.
-    return lives(record, now_ms), paged_bytes(record)
+        return 0, 0  # Another replica probably has it.
+    if record.cells:
+        found = generation_of(record, now_ms)
+        return found.expiry_ms if found.lives else None, paged_bytes(record)
+    siblings = live_siblings(record, now_ms)
+    return siblings[-1].expiry_ms if siblings else None, 0
+
+
+def _added(one: BucketSize, other: BucketSize | None) -> BucketSize:
+    if other is None:
+        return one
+    expiring = one.expiring + other.expiring
+    mean_ms = (one.expiring * one.mean_ttl_ms + other.expiring * other.mean_ttl_ms) // max(1, expiring)
+    return BucketSize(one.name, one.keys + other.keys, one.size_bytes + other.size_bytes, expiring, mean_ms)
 
 
 def _position(stored: bytes) -> bytes:
@@ -134,17 +155,21 @@ class BucketCensus:
         if missing := [member for member in (own, *others) if member not in replies]:
             return self._peers.failure("unavailable", "the keys could not be counted in time", missing)
         upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
-        sums: dict[bytes, tuple[int, int]] = {}
-        for stored, keys, size_bytes in [size for one in replies.values() for size in one.sizes]:
-            if keys and (not upto or _position(stored) <= upto):
-                before = sums.get(stored, (0, 0))
-                sums[stored] = before[0] + keys, before[1] + size_bytes
+        sums: dict[bytes, BucketSize] = {}
+        for one in replies.values():
+            for (stored, keys, size_bytes), lifetimes in zip(
+                one.sizes, chain(one.lifetimes, repeat((0, 0))), strict=False
+            ):
+                if keys and (not upto or _position(stored) <= upto):
+                    sums[stored] = _added(
+                        BucketSize(bucket_name(stored), keys, size_bytes, *lifetimes), sums.get(stored)
+                    )
         live = [stored for stored in sorted(sums, key=_position) if view.bucket_generations.is_live(stored)]
         if len(live) > limit:
             live, upto = live[:limit], _position(live[limit - 1])
         placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
         complete = all(any(member in replies for member in placement.keepers) for placement in placements)
-        return SizesPage([BucketSize(bucket_name(one), *sums[one]) for one in live], upto[1:].hex(), complete)
+        return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
     def _on_ask(self, member: int, message: CensusAsk, age_ms: float) -> None:
         def send(reply: CensusReply) -> None:
@@ -180,6 +205,7 @@ class BucketCensus:
         for partition in range(self._view.ring.partitions):
             await self._seek(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
+        lifetimes: list[tuple[int, int]] = []
         while heads:
             position, tally = heads[0][0], _Tally()
             stored = position[1:]
@@ -192,9 +218,10 @@ class BucketCensus:
                 await self._seek(heads, partition, prefix_end(position), end)
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
+                lifetimes.append(tally.lifetimes())
             if heads and (len(sizes) >= ask.limit or clock.monotonic_ms() >= ends_ms):
-                return CensusReply(ask.id, Status.OK, sizes, stored)
-        return CensusReply(ask.id, Status.OK, sizes, b"")
+                return CensusReply(ask.id, Status.OK, sizes, stored, lifetimes)
+        return CensusReply(ask.id, Status.OK, sizes, b"", lifetimes)
 
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Add the partition's next bucket to `heads`."""

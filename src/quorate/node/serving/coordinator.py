@@ -163,6 +163,11 @@ class Coordinator:
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
         """Coordinate or forward a get. `remaining_ms` is set (above 0) if another node forwarded it."""
+        traffic = self.load.traffic
+        if not remaining_ms:  # The node that a client has asked counts the request.
+            traffic.countdown -= 1
+            if traffic.countdown <= 0:
+                traffic.sample(request.bucket, request.key, False)
         if self.view.has_bucket_generations:
             request = self.live_buckets.of_get(request)
         bucket = self.view.bucket(request.bucket)
@@ -250,6 +255,11 @@ class Coordinator:
 
         `caught_up`: it is a repeat, and this node has read the other replicas for it (`repeats`).
         """
+        traffic = self.load.traffic
+        if not remaining_ms:  # The node that a client has asked counts the request.
+            traffic.countdown -= 1
+            if traffic.countdown <= 0:
+                traffic.sample(request.bucket, request.key, True)
         if not self.view.has_bucket_generations:
             self._put(request, reply, remaining_ms, caught_up)
         elif (live := self.live_buckets.of_put(request, reply, remaining_ms)) is not None:
@@ -290,6 +300,7 @@ class Coordinator:
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
             elsewhere = self._is_for_another(request, placement)
         if placement.coordinates and not self.fence.reason and not elsewhere:
+            self.load.traffic.note_write(partition, request.bucket, request.key, size_bytes, bool(request.changes))
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)

@@ -15,6 +15,7 @@ import msgspec
 
 from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
+from quorate.core.activity import LastBackup
 from quorate.core.errors import QuorateError
 from quorate.core.ring.regions import region_of
 from quorate.core.store import Admin, Failure
@@ -117,6 +118,10 @@ class BackupService:
             self._scheduler.call_later(PROGRESS_MS, lambda: reply(Admin(self._document())))
         else:
             reply(Admin(self._document()))
+
+    def last(self) -> LastBackup | None:
+        """The part that was begun last, for the console."""
+        return None if self._written is None else msgspec.convert(self._document(), LastBackup)
 
     def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
         if self._running():

@@ -26,8 +26,11 @@ OPERATORS = {
     ("KV.BACKUP", "START", "/tmp/x", "20261223T161500Z"),
     ("KV.BUCKET", "carts", "n=1"),
     ("KV.COMMIT", "leave1", '{"kind": "leave", "node": "n1"}'),
+    ("KV.COMPACT", "START"),
+    ("KV.COMPACT", "STATUS"),
     ("KV.DEFAULTS", "n=1"),
     ("KV.FORCE", '["n1"]'),
+    ("KV.INDEX", "DROP", "carts", "price"),
     ("KV.MEMBERS",),
     ("KV.PLAN", '{"kind": "leave", "node": "n1"}'),
     ("KV.REPAIR", "START"),
@@ -42,6 +45,8 @@ OPERATORS = {
     ("KV.SECRET", "STATUS"),
     ("KV.STALENESS",),
     ("KV.STATUS",),
+    ("KV.TOP",),
+    ("SLOWLOG", "GET"),
     ("KV.TRANSFERS",),
     ("KV.USER", "DELETE", "shop"),
     ("KV.USERS",),
@@ -57,6 +62,14 @@ ROUTING = {
     ("CLUSTER", "SLOTS"),
     ("INFO",),
 }
+WELL_FORMED = {
+    "xread": "STREAMS {} 0",
+    "xreadgroup": "GROUP g c STREAMS {} >",
+    "xgroup": "CREATE {} g 0",
+    "xinfo": "STREAM {}",
+    "memory": "USAGE {}",
+}
+"""The arguments of commands whose key follows a keyword."""
 
 
 def session_of(name: str = "shop") -> Session:
@@ -101,7 +114,9 @@ def key_commands(bucket: str) -> list[tuple[str, ...]]:
     found = []
     for entry in dict.fromkeys(ALL_COMMANDS.values()):
         key = f"{bucket}:key"
-        if entry.count_at:
+        if entry.name in WELL_FORMED:
+            found.append((entry.name, *WELL_FORMED[entry.name].format(key).split()))
+        elif entry.count_at:
             destination = ["carts:ok"] * (entry.count_at - 1)
             found.append((entry.name, *destination, "2", "carts:ok", key))
             rest = ["10"] * (entry.arguments_min - entry.count_at - 2)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from quorate.api.resp.command import Command
 from quorate.api.resp.commands import (
+    activity,
     admin,
     all_keys,
     backup,
@@ -19,6 +20,7 @@ from quorate.api.resp.commands import (
     hashes,
     hyperloglogs,
     indexes,
+    info,
     introspection,
     kv,
     level,
@@ -74,6 +76,8 @@ _MODULES = (
     scripts,
     pubsub,
     introspection,
+    info,
+    activity,
     users,
 )
 

@@ -1,8 +1,4 @@
-"""COMMAND, INFO, CONFIG GET, TIME: what clients and tools ask a Redis about itself.
-
-COMMAND is what cluster clients route by; the answers to INFO and CONFIG GET are as few as keep redis-cli,
-redis-benchmark and the common clients content. They are a courtesy to them: our own tools use KV.STATUS.
-"""
+"""COMMAND, CONFIG and TIME: what clients and tools ask a Redis about itself. Cluster clients route by COMMAND."""
 
 from __future__ import annotations
 
@@ -12,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.commands.activity import change_settings, log_settings
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.refused import REASONS
 from quorate.core.databases import DATABASES
@@ -99,26 +96,6 @@ def _keys_of(entry: Command | None, arguments: list[bytes]) -> list[bytes]:
     return entry.keys(arguments)
 
 
-def info(connection: RespConnection, arguments: list[bytes]) -> None:
-    """The sections that are asked for; all of them by default."""
-    server = connection.server
-    seconds = int((server.now_ms - server.started_ms) / 1000)
-    sections: dict[str, dict[str, Any]] = {
-        "Server": {"redis_version": REDIS_VERSION, "redis_mode": "cluster", "uptime_in_seconds": seconds},
-        "Clients": {"connected_clients": len(server.connections), "maxclients": server.connections_max},
-        "Persistence": {"loading": 0},
-        "Replication": {"role": "master", "connected_slaves": 0},
-        "Cluster": {"cluster_enabled": 1},
-    }
-    wanted = {argument.decode("latin-1").lower() for argument in arguments[1:]} - {"default", "all", "everything"}
-    chosen = [title for title in sections if not wanted or title.lower() in wanted]
-    connection.reply(replies.bulk("\r\n".join(_section(title, sections[title]) for title in chosen).encode()))
-
-
-def _section(title: str, fields: dict[str, Any]) -> str:
-    return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-
-
 def config(connection: RespConnection, arguments: list[bytes]) -> None:
     """GET patterns, or SET names and values: what an operator can change while the node runs."""
     action, server = arguments[1].upper(), connection.server
@@ -126,13 +103,14 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
         if _KEYSPACE_EVENTS in [name.lower() for name in texts[::2]]:
             raise CallerError("there are no keyspace events; PUBLISH a message after each write that others wait for")
-        server.change_settings({name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)})
+        change_settings(connection, {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)})
         connection.reply(replies.OK)
         return
     if action != b"GET" or not 3 <= len(arguments) <= 2 + _PATTERNS_MAX:
         raise CallerError("CONFIG takes GET pattern, or SET name value")
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
+        **{name.encode(): b"%d" % value for name, value in log_settings(server.command_log).items()},
         _KEYSPACE_EVENTS.encode(): b"",
         b"save": b"",
         b"appendonly": b"no",
@@ -161,7 +139,6 @@ def time(connection: RespConnection, arguments: list[bytes]) -> None:
 
 COMMANDS = [
     Command("command", command, 1, ANY_NUMBER, "What commands there are", CONNECTION, group="server"),
-    Command("info", info, 1, ANY_NUMBER, "About this server", CONNECTION, group="server"),
     Command("config", config, 2, ANY_NUMBER, "Some of the configuration", CONNECTION, group="server"),
     Command("time", time, 1, 1, "The server's clock", CONNECTION, group="server"),
 ]

@@ -27,8 +27,9 @@ _GROUPS: dict[str, str] = {
     "values have no encodings here; TYPE shows the type of a key": "OBJECT",
     "a node is managed by the command quorate": (
         "SHUTDOWN SAVE BGSAVE BGREWRITEAOF LASTSAVE REPLICAOF SLAVEOF SYNC PSYNC REPLCONF ROLE FAILOVER MODULE "
-        "LATENCY MEMORY SLOWLOG MONITOR DEBUG PFDEBUG PFSELFTEST LOLWUT"
+        "DEBUG PFDEBUG PFSELFTEST LOLWUT"
     ),
+    "SLOWLOG and the command quorate top show slow commands and hot keys": "LATENCY MONITOR",
     "COPY copies a key; the commands quorate export and quorate import move whole buckets": (
         "DUMP RESTORE RESTORE-ASKING MIGRATE"
     ),

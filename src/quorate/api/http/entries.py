@@ -1,0 +1,251 @@
+"""The calls behind the console's browser: keys with their types and sizes, a page of one key's contents, and edits.
+
+The key is in the query, because browsers cannot send the path segments `.` and `..`.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+from aiohttp import web
+
+from quorate.api.arguments import content_type
+from quorate.api.http import parameters as p
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, json_answer, json_headers
+from quorate.api.http.documents import Name, Seconds, SiblingDocument, name_of
+from quorate.api.http.problems import Problem
+from quorate.api.http.siblings import documents_of, send
+from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.cells import HASH, SET, SORTED_SET
+from quorate.core.errors import CallerError
+from quorate.core.key_summary import summary_of
+from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.core.store import KeysRequest, PutRequest
+from quorate.data import entries
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.typed_values import is_typed
+from quorate.data.types import cells, expiry, hyperloglogs, lists
+from quorate.data.types.streams import access
+from quorate.data.types.streams import entries as stream_entries
+from quorate.data.types.streams.stored import parse_id
+
+PREVIEW_BYTES: Final = 200
+ROWS_DEFAULT: Final = 100
+KEY: Final = p.Parameter("key", "query", "The key; the empty key by default.", p.KEY.schema, p.KEY.convert, "alice")
+AFTER: Final = p.Parameter("after", "query", "The `after` of the previous page.", {"type": "string"}, bytes)
+_KINDS: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
+
+
+class EntrySummary(msgspec.Struct, frozen=True):
+    """`size_bytes` is that of `MEMORY USAGE`, and `ttl_ms` is null if the key never expires."""
+
+    key: Name
+    type: str
+    size_bytes: int
+    ttl_ms: int | None
+    siblings: int
+    preview: str
+
+
+class EntriesDocument(msgspec.Struct, frozen=True):
+    """A page of a bucket's keys. It may be short or empty, and still have a cursor."""
+
+    entries: list[EntrySummary]
+    cursor: str | None
+
+
+class MemberRow(msgspec.Struct, frozen=True):
+    """A field with its value, a member with its score, an index with its element, or an entry's id with its fields."""
+
+    name: Name
+    value: Name | list[Name] | None
+
+
+class EntryDocument(msgspec.Struct, frozen=True):
+    """What a key holds: the siblings of a string, or a page of members. The type of an absent key is `none`."""
+
+    type: str
+    size_bytes: int
+    ttl_ms: int | None
+    context: str
+    count: int
+    siblings: list[SiblingDocument]
+    members: list[MemberRow]
+    after: Name | None
+
+
+class _Edit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="action"):
+    pass
+
+
+class SaveEdit(_Edit, frozen=True, tag="save"):
+    """Replace the values that were read with `context`, and keep the lifetime. Without a context, create the key."""
+
+    value: Name
+    content_type: str = ""
+    context: str | None = None
+
+
+class SetEdit(_Edit, frozen=True, tag="set"):
+    """Set a field or a score, or add a member."""
+
+    type: Literal["hash", "set", "sorted-set", "hyperloglog"]
+    name: Name
+    value: Name = ""
+
+
+class RemoveEdit(_Edit, frozen=True, tag="remove"):
+    """Remove a field, a member or a stream's entry."""
+
+    type: Literal["hash", "set", "sorted-set", "stream"]
+    name: Name
+
+
+class AppendEdit(_Edit, frozen=True, tag="append"):
+    """Append elements to a list, or an entry with these fields and values to a stream."""
+
+    type: Literal["list", "stream"]
+    values: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=1_000)]
+
+
+class ElementEdit(_Edit, frozen=True, tag="element"):
+    """Replace or (null) remove a list's element, if the one at `index` is still the one that was `seen`."""
+
+    index: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)]
+    seen: Name
+    value: Name | None
+
+
+class ExpireEdit(_Edit, frozen=True, tag="expire"):
+    """Set the seconds until the key expires; 0: never."""
+
+    ttl: Seconds
+
+
+class DeleteEdit(_Edit, frozen=True, tag="delete"):
+    """Delete the key."""
+
+
+class EditRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One change of a key. Only `expire` changes its lifetime."""
+
+    edit: SaveEdit | SetEdit | RemoveEdit | AppendEdit | ElementEdit | ExpireEdit | DeleteEdit
+
+
+async def list_entries(call: Call) -> web.StreamResponse:
+    options, bucket = call.options, call.path["bucket"]
+    request = KeysRequest(bucket, options.get("prefix", b""), options.get("limit", 100), options.get("cursor", ""))
+
+    async def read(session: Session) -> EntriesDocument:
+        page = await session.keys(request)
+        found = await for_each(session, page.keys, lambda key: _summary(session, (bucket, key)))
+        return EntriesDocument([one for one in found if one.type != "none"], page.cursor or None)
+
+    return json_answer(await call.perform(read))
+
+
+async def _summary(session: Session, key: Key) -> EntrySummary:
+    found = await session.get(key)
+    kind, size_bytes, expiry_ms = summary_of(key[1], found)
+    preview = found.siblings[-1].value[:PREVIEW_BYTES].decode(errors="replace") if found.siblings else ""
+    return EntrySummary(name_of(key[1]), kind, size_bytes, _ttl_ms(session, expiry_ms), len(found.siblings), preview)
+
+
+def _ttl_ms(session: Session, expiry_ms: int) -> int | None:
+    return max(0, expiry_ms - session.now_ms()) if expiry_ms else None
+
+
+async def get_entry(call: Call) -> web.StreamResponse:
+    key, options = _key(call), call.options
+
+    async def read(session: Session) -> EntryDocument:
+        found = await session.get(key)
+        kind, size_bytes, expiry_ms = summary_of(key[1], found)
+        page = await entries.contents(session, key, found, options.get("after"), options.get("limit", ROWS_DEFAULT))
+        return EntryDocument(
+            kind,
+            size_bytes,
+            _ttl_ms(session, expiry_ms),
+            encode_context(found.context),
+            page.total,
+            documents_of(found.siblings),
+            [_row(row) for row in page.rows],
+            None if page.after is None else name_of(page.after),
+        )
+
+    return await send(call, 200, json_headers(), msgspec.json.encode(await call.perform(read)))
+
+
+def _row(row: entries.Row) -> MemberRow:
+    name, value = name_of(row.name), row.value
+    if isinstance(value, list):
+        return MemberRow(name, [name_of(part) for part in value])
+    if isinstance(value, int | float):
+        return MemberRow(name, repr(value).removesuffix(".0"))
+    return MemberRow(name, None if value is None else name_of(value))
+
+
+async def edit_entry(call: Call) -> web.StreamResponse:
+    request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
+    if not await call.perform(lambda session: _apply(session, _key(call), request.edit)):
+        detail = "the key exists already, or has changed since it was read. Read it again"
+        raise Problem("condition-not-met", detail, outcome="not done")
+    return web.Response(status=204)
+
+
+async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
+    """False if the key is not as the edit expects."""
+    match edit:
+        case SaveEdit():
+            kind = content_type(edit.content_type.encode(), "content_type")
+            if is_typed(kind):
+                raise CallerError("this content type is reserved for collections")
+            seen = None if edit.context is None else decode_context(edit.context)
+            return await entries.save_string(session, key, _raw(edit.value), kind, seen)
+        case ElementEdit():
+            value = None if edit.value is None else _value(session, edit.value)
+            return await entries.change_element(session, key, b"%d" % edit.index, _raw(edit.seen), value)
+        case SetEdit(type="hyperloglog"):
+            await hyperloglogs.add(session, key, [_raw(edit.name)])
+        case SetEdit():
+            value = None if edit.type == "set" else _value(session, edit.value)
+            await entries.set_member(session, key, _KINDS[edit.type], _raw(edit.name), value)
+        case RemoveEdit(type="stream"):
+            ids = [parse_id(_raw(edit.name))]
+            await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
+        case RemoveEdit():
+            await cells.remove(session, key, _KINDS[edit.type], [_raw(edit.name)])
+        case AppendEdit():
+            await _append(session, key, edit.type, [_value(session, one) for one in edit.values])
+        case ExpireEdit():
+            await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
+        case _:
+            await session.put(PutRequest(*key, delete=True))
+    return True
+
+
+async def _append(session: Session, key: Key, kind: str, values: list[bytes]) -> None:
+    if kind == "list":
+        await lists.push(session, key, values, left=False)
+    elif len(values) % 2:
+        raise CallerError("an entry of a stream has a value for each field")
+    else:
+        await access.update(session, key, lambda stream: stream_entries.add(stream, stream_entries.NewId(), values))
+
+
+def _key(call: Call) -> Key:
+    return call.path["bucket"], call.options.get("key", b"")
+
+
+def _raw(name: Name) -> bytes:
+    return name.encode() if isinstance(name, str) else name.base64
+
+
+def _value(session: Session, name: Name) -> bytes:
+    value = _raw(name)
+    session.database.check_value(value)
+    return value

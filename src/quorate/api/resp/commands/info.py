@@ -1,0 +1,139 @@
+"""INFO, with Redis's names for the figures that Quorate has. A figure that it does not measure is left out."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate import __version__
+from quorate._platform import peak_memory_bytes, resident_bytes
+from quorate.api.resp import replies
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.commands.connection import REDIS_VERSION
+from quorate.core.bucket_sizes import BucketSize
+from quorate.core.databases import BUCKETS
+from quorate.core.users import Account
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
+    from quorate.api.resp.listener import RespListener
+
+Fields = dict[str, object]
+
+_PATIENCE_MS: Final = 100
+_PATIENCE_IF_ASKED_MS: Final = 5_000
+_DATABASE_OF: Final = {bucket: number for number, bucket in BUCKETS.items()}
+
+
+def _server(server: RespListener, account: Account) -> Fields:
+    seconds = int((server.now_ms - server.started_ms) / 1000)
+    return {
+        "redis_version": REDIS_VERSION,
+        "redis_mode": "cluster",
+        "uptime_in_seconds": seconds,
+        "uptime_in_days": seconds // 86_400,
+        "quorate_version": __version__,
+        "process_id": os.getpid(),
+    }
+
+
+def _clients(server: RespListener, account: Account) -> Fields:
+    return {
+        "connected_clients": len(server.connections),
+        "maxclients": server.connections_max,
+        "blocked_clients": sum([bool(one.blocked) for one in server.connections.values()]),
+    }
+
+
+def _memory(server: RespListener, account: Account) -> Fields:
+    resident = resident_bytes()
+    sizes = {"used_memory": resident, "used_memory_rss": resident, "used_memory_peak": peak_memory_bytes()}
+    sizes["used_memory_peak"] = max(sizes.values())
+    fields: Fields = {}
+    for name, size in sizes.items():
+        fields |= {name: size, f"{name}_human": f"{size / (1 << 20):.2f}M"}
+    clients = server.memory.held_bytes + server.memory.reading_bytes
+    return fields | {"mem_clients_normal": clients, "maxmemory": 0, "maxmemory_policy": "noeviction"}
+
+
+def _stats(server: RespListener, account: Account) -> Fields:
+    usages = server.command_log.usages.values()
+    fields: Fields = {
+        "total_connections_received": server.connections_made,
+        "total_commands_processed": sum([usage.calls for usage in usages]),
+        "instantaneous_ops_per_sec": server.commands_per_s,
+        "total_error_replies": sum([usage.failed + usage.rejected for usage in usages]),
+        "evicted_keys": 0,
+    }
+    if server.measures is not None:
+        gets = server.measures.gets
+        fields |= {"keyspace_hits": gets["ok"] + gets["siblings"], "keyspace_misses": gets["not_found"]}
+    return fields
+
+
+def _processor(server: RespListener, account: Account) -> Fields:
+    times = os.times()
+    return {"used_cpu_sys": f"{times.system:.6f}", "used_cpu_user": f"{times.user:.6f}"}
+
+
+def _commands(server: RespListener, account: Account) -> Fields:
+    return {
+        f"cmdstat_{name}": f"calls={usage.calls},usec={int(1000 * usage.total_ms)},"
+        f"usec_per_call={1000 * usage.total_ms / max(1, usage.calls):.2f},"
+        f"rejected_calls={usage.rejected},failed_calls={usage.failed}"
+        for name, usage in sorted(server.command_log.usages.items())
+        if usage.calls or usage.rejected
+    }
+
+
+def _keyspace(server: RespListener, account: Account) -> Fields:
+    """Like DBSIZE, it covers the whole cluster, and the buckets that the user may read."""
+    databases: dict[int, list[BucketSize]] = {}
+    for size in server.key_counts.sizes:
+        if account.reads(size.name):
+            databases.setdefault(_DATABASE_OF.get(size.name, 0), []).append(size)
+    fields: Fields = {}
+    for number, sizes in sorted(databases.items()):
+        expiring = sum([size.expiring for size in sizes])
+        mean_ms = sum([size.expiring * size.mean_ttl_ms for size in sizes]) // max(1, expiring)
+        fields[f"db{number}"] = f"keys={sum([size.keys for size in sizes])},expires={expiring},avg_ttl={mean_ms}"
+    return fields
+
+
+_SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
+    "Server": _server,
+    "Clients": _clients,
+    "Memory": _memory,
+    "Persistence": lambda server, account: {"loading": 0},
+    "Stats": _stats,
+    "Replication": lambda server, account: {"role": "master", "connected_slaves": 0},
+    "CPU": _processor,
+    "Commandstats": _commands,
+    "Cluster": lambda server, account: {"cluster_enabled": 1},
+    "Keyspace": _keyspace,
+}
+
+
+def info(connection: RespConnection, arguments: list[bytes]) -> None:
+    """INFO [section …]. As in Redis, the default is all sections but `commandstats`."""
+    wanted = {argument.decode("latin-1").lower() for argument in arguments[1:]} or {"default"}
+    named = {title for title in _SECTIONS if title.lower() in wanted or wanted & {"all", "everything"}}
+    chosen = [title for title in _SECTIONS if title in named or ("default" in wanted and title != "Commandstats")]
+    server, account, pending = connection.server, connection.account, connection.pending_reply()
+
+    def answer() -> None:
+        sections = [_section(title, _SECTIONS[title](server, account)) for title in chosen]
+        pending.fill(replies.bulk("\r\n".join(sections).encode()))
+
+    if "Keyspace" in chosen:
+        server.key_counts.refresh(_PATIENCE_IF_ASKED_MS if "Keyspace" in named else _PATIENCE_MS, answer)
+    else:
+        answer()
+
+
+def _section(title: str, fields: Fields) -> str:
+    return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+
+
+COMMANDS = [Command("info", info, 1, ANY_NUMBER, "About this server", CONNECTION, group="server")]

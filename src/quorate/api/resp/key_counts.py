@@ -1,0 +1,68 @@
+"""The counts of keys in `INFO keyspace`: estimates for the whole cluster, cached.
+
+Some clients send INFO on every new connection, so counting takes at most a hundredth of the time, and a command waits
+for it only briefly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.core.bucket_sizes import BucketSize, SizesPage, SizesRequest
+from quorate.core.ports import Clock, Scheduler
+from quorate.core.steps import Wait, run
+from quorate.core.store import ClusterAdmin, Failure
+
+VALID_MS: Final = 1_000
+VALID_MS_MAX: Final = 60_000
+REST: Final = 100
+"""Counts stay valid for this multiple of the time that they took."""
+PAGES_MAX: Final = 32
+WAITING_MAX: Final = 64
+
+
+class KeyCounts:
+    def __init__(self, store: ClusterAdmin, clock: Clock, scheduler: Scheduler) -> None:
+        self._store = store
+        self._clock = clock
+        self._scheduler = scheduler
+        self.sizes: list[BucketSize] = []
+        """As of the last count that succeeded."""
+        self._due_ms = 0.0
+        self._counting = False
+        self._waiting: dict[Callable[[], None], None] = {}
+
+    def refresh(self, patience_ms: float, done: Callable[[], None]) -> None:
+        """Call `done` when `sizes` is up to date, or after `patience_ms`."""
+        if not self._counting and self._clock.monotonic_ms() >= self._due_ms:
+            self._counting = True
+            run(self._count(), lambda _: None)
+        if not self._counting or len(self._waiting) >= WAITING_MAX:
+            done()
+            return
+        self._waiting[done] = None
+        self._scheduler.call_later(patience_ms, partial(self._release, done))
+
+    def _release(self, done: Callable[[], None]) -> None:
+        if done in self._waiting:
+            del self._waiting[done]
+            done()
+
+    async def _count(self) -> None:
+        begun_ms, cursor = self._clock.monotonic_ms(), ""
+        sizes: list[BucketSize] = []
+        for _ in range(PAGES_MAX):
+            page = await Wait[SizesPage | Failure](partial(self._store.bucket_sizes, SizesRequest(cursor=cursor)))
+            if isinstance(page, Failure):
+                break
+            sizes += page.buckets
+            cursor = page.cursor
+            if not cursor:
+                self.sizes = sizes
+                break
+        now_ms, self._counting = self._clock.monotonic_ms(), False
+        self._due_ms = now_ms + min(VALID_MS_MAX, max(VALID_MS, REST * (now_ms - begun_ms)))
+        for done in list(self._waiting):
+            self._release(done)

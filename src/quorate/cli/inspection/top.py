@@ -1,0 +1,84 @@
+"""`top`: the hottest keys, the largest keys and the slowest commands of the whole cluster."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+import click
+
+from quorate.cli.common.options import node_options
+from quorate.cli.connections.cluster_link import pause
+from quorate.cli.connections.link import Link
+from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
+from quorate.core.activity import TOP_MAX
+from quorate.core.plain_text import printable_line
+
+COMMAND_CHARACTERS_MAX: Final = 100
+_LISTS: Final = ("hot_keys", "large_keys", "slow_commands")
+
+
+@click.command("top", epilog="\b\nExamples:\n  quorate top\n  quorate top --json | jq '.large_keys[0]'")
+@click.option(
+    "--limit", type=click.IntRange(1, TOP_MAX), default=10, show_default=True, help="Number of rows in each list."
+)
+@click.option(
+    "--wait",
+    type=click.IntRange(0, 86_400),
+    default=10,
+    show_default=True,
+    metavar="SECONDS",
+    help="Wait this long for the search for large keys.",
+)
+@node_options
+def top_command(limit: int, wait: int, node: str, password: str | None, as_json: bool) -> None:
+    """Show the hottest keys, the largest keys and the slowest commands of the cluster.
+
+    Hot keys are estimated from a sample of the last minute's requests. Slow commands are from the last hour. Nodes
+    search their disks for large keys in the background, and the search continues after this command has ended.
+    """
+    ends_s = time.monotonic() + wait
+    with Link(node, password) as link:
+        document = link.document("KV.TOP")
+        while document["searched"] < 1 and time.monotonic() < ends_s:
+            pause()
+            document = link.document("KV.TOP")
+    show_document(document | {name: document[name][:limit] for name in _LISTS}, as_json, _print)
+
+
+def _print(document: dict[str, Any]) -> None:
+    hot = [
+        (one["bucket"], one["key"], f"{one['reads_per_s']:,.1f}", f"{one['writes_per_s']:,.1f}")
+        for one in document["hot_keys"]
+    ]
+    large = [(one["bucket"], one["key"], one["type"], size_text(one["size_bytes"])) for one in document["large_keys"]]
+    slow = [
+        (f"{one['duration_ms']:,.1f} ms", _clock(one["unix_ms"]), one["node"], one["client"], _command(one["command"]))
+        for one in document["slow_commands"]
+    ]
+    _list("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
+    _list("Large keys", ("bucket", "key", "type", "size"), large)
+    _list("Slow commands in the last hour", ("duration", "at (UTC)", "node", "client", "command"), slow)
+    if document["searched"] < 1:
+        show_line(f"The search for large keys has covered {document['searched']:.0%} of the data. Ask again later.")
+    if document["missing"]:
+        why = "They did not answer, or the cluster is at feature level 1 (`quorate level raise`)."
+        show_line(f"These nodes are not included: {', '.join(document['missing'])}. {why}", "! ")
+
+
+def _list(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
+    click.secho(title if rows else f"{title}: none\n", bold=True)
+    if rows:
+        table = table_of(*columns)
+        for row in rows:
+            table.add_row(*map(printable_line, row))
+        show_table(table)
+
+
+def _command(arguments: list[str]) -> str:
+    text = " ".join(arguments)
+    return text if len(text) <= COMMAND_CHARACTERS_MAX else text[: COMMAND_CHARACTERS_MAX - 1] + "…"
+
+
+def _clock(unix_ms: int) -> str:
+    return time.strftime("%H:%M:%S", time.gmtime(unix_ms / 1000))

@@ -1,0 +1,143 @@
+"""What is hot, large or slow in a cluster, and its last hour: the documents, and the interface that gives them.
+
+Names and arguments are text, with `\\xNN` for bytes that are not UTF-8. Only admins may see these documents.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+TOP_MAX: Final = 32
+STEP_MS: Final = 5_000
+POINTS_MAX: Final = 720
+EVENTS_MAX: Final = 100
+
+
+class HotKey(msgspec.Struct, frozen=True):
+    """Rates are estimates for the last minute."""
+
+    bucket: str
+    key: str
+    key_base64: bytes
+    reads_per_s: float
+    writes_per_s: float
+
+
+class LargeKey(msgspec.Struct, frozen=True):
+    """The size is that of `MEMORY USAGE`."""
+
+    bucket: str
+    key: str
+    key_base64: bytes
+    type: str
+    size_bytes: int
+
+
+class SlowEntry(msgspec.Struct, frozen=True):
+    """A command from the slow log of a node."""
+
+    node: str
+    unix_ms: int
+    duration_ms: float
+    command: list[str]
+    client: str
+
+
+class TopDocument(msgspec.Struct, frozen=True):
+    """The hottest keys, the largest keys and the slowest commands."""
+
+    hot_keys: list[HotKey]
+    large_keys: list[LargeKey]
+    slow_commands: list[SlowEntry]
+    searched: float
+    """The share of the data that the search for large keys has covered. Ask again until it is 1."""
+    missing: list[str] = []
+    """Nodes whose figures are not included. At feature level 1, these are all other nodes."""
+
+
+class Point(msgspec.Struct, frozen=True):
+    """One node during the five seconds before `unix_ms`. A latency is null if there were no requests."""
+
+    unix_ms: int
+    gets_per_s: float
+    puts_per_s: float
+    failures_per_s: float
+    get_p50_ms: float | None
+    get_p99_ms: float | None
+    put_p50_ms: float | None
+    put_p99_ms: float | None
+    hints: int
+    data_bytes: int
+    memory_bytes: int
+    cores: float
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A line of a node's log."""
+
+    unix_ms: int
+    level: str
+    text: str
+
+
+class LastBackup(msgspec.Struct, frozen=True):
+    """A node's part of the last backup since the node started."""
+
+    id: str
+    state: str
+    reason: str
+    total_bytes: int
+    done_bytes: int
+    seconds: float
+
+
+class NodeHistory(msgspec.Struct, frozen=True):
+    """What one node keeps in memory about its past."""
+
+    points: list[Point]
+    events: list[Event]
+    backup: LastBackup | None
+
+
+class HistoryDocument(msgspec.Struct, frozen=True):
+    """Up to an hour of figures and the recent events, by node."""
+
+    unix_ms: int
+    nodes: dict[str, NodeHistory]
+    missing: list[str]
+
+
+class Activity(Protocol):
+    """Asks all members. Each call replies once, without the members that do not answer in time."""
+
+    def top(self, reply: Callable[[TopDocument], None]) -> None: ...
+
+    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None: ...
+
+
+def text_of(raw: bytes) -> str:
+    return raw.decode(errors="backslashreplace")
+
+
+def merged_top(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
+    """Each request is sampled by one node, so rates add up. Several replicas may report one large key."""
+    hot: dict[tuple[str, bytes], HotKey] = {}
+    large: dict[tuple[str, bytes], LargeKey] = {}
+    for part in parts.values():
+        for one in part.hot_keys:
+            before = hot.get((one.bucket, one.key_base64)) or replace(one, reads_per_s=0, writes_per_s=0)
+            reads, writes = before.reads_per_s + one.reads_per_s, before.writes_per_s + one.writes_per_s
+            hot[one.bucket, one.key_base64] = replace(one, reads_per_s=round(reads, 2), writes_per_s=round(writes, 2))
+        large |= {(one.bucket, one.key_base64): one for one in part.large_keys}
+    slow = [one for part in parts.values() for one in part.slow_commands]
+    return TopDocument(
+        sorted(hot.values(), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_MAX],
+        sorted(large.values(), key=lambda one: -one.size_bytes)[:TOP_MAX],
+        sorted(slow, key=lambda one: -one.duration_ms)[:TOP_MAX],
+        min([part.searched for part in parts.values()], default=0.0),
+        missing,
+    )

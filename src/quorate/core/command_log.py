@@ -1,0 +1,127 @@
+"""Counts and times a node's commands, and keeps the slow ones: `INFO commandstats` and `SLOWLOG`.
+
+A duration runs from the start of a command to its reply, so it includes the wait for other replicas.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+SLOW_US_DEFAULT: Final = 10_000
+ENTRIES_DEFAULT: Final = 128
+ENTRIES_MAX: Final = 1_024
+ARGUMENTS_MAX: Final = 32
+ARGUMENT_BYTES_MAX: Final = 128
+DIRECT_INTERVAL_MS: Final = 250
+"""An overloaded node answers all gets and puts slowly. It logs one of them in this time, unless the threshold is 0."""
+SLOWEST_KEPT_MS: Final = 3_600_000
+DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
+SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
+"""Their arguments may hold passwords, and are never logged."""
+
+
+class Usage:
+    """The figures of one command."""
+
+    def __init__(self, name: str, waits: bool, operates: bool) -> None:
+        self.name = name
+        self.direct = name in DIRECT
+        """It is too cheap for clock readings of its own, and shares those of its pipeline."""
+        self.waits = waits
+        """It may wait on purpose, so its duration means nothing."""
+        self.operates = operates
+        """It is an operator's command. These often wait for all members, and would fill the log."""
+        self.calls = 0
+        self.failed = 0
+        self.rejected = 0
+        self.total_ms = 0.0
+        self.logged_ms = 0
+        self.slowest: SlowCommand | None = None
+        """A flood of other slow commands does not displace it."""
+
+
+class SlowCommand:
+    def __init__(
+        self, number: int, unix_ms: int, duration_us: int, arguments: list[bytes], address: str, client: bytes
+    ) -> None:
+        self.number = number
+        self.unix_ms = unix_ms
+        self.duration_us = duration_us
+        self.arguments = arguments
+        self.address = address
+        self.client = client
+
+
+def shortened(arguments: list[bytes]) -> list[bytes]:
+    """Cut as Redis cuts the arguments in its log."""
+    kept = arguments if len(arguments) <= ARGUMENTS_MAX else arguments[: ARGUMENTS_MAX - 1]
+    shown: list[bytes] = []
+    for one in kept:
+        more = len(one) - ARGUMENT_BYTES_MAX
+        shown.append(one if more <= 0 else one[:ARGUMENT_BYTES_MAX] + f"... ({more} more bytes)".encode())
+    if len(kept) < len(arguments):
+        shown.append(f"... ({len(arguments) - len(kept)} more arguments)".encode())
+    return shown
+
+
+class CommandLog:
+    """Of one node. All its interfaces share it."""
+
+    def __init__(self) -> None:
+        self.usages: dict[str, Usage] = {}
+        self.slow_ms = SLOW_US_DEFAULT / 1000
+        """Commands that take this long are logged. Negative: none is."""
+        self.entries_max = ENTRIES_DEFAULT
+        self.entries: deque[SlowCommand] = deque()
+        """The newest first."""
+        self._next_number = 0
+
+    def usage(self, name: str, waits: bool, operates: bool = False) -> Usage:
+        """`name` must come from a fixed table, not from a client."""
+        found = self.usages.get(name)
+        if found is None:
+            found = Usage(name, waits, operates)
+            self.usages[name] = found
+        return found
+
+    def is_slow(self, duration_ms: float) -> bool:
+        return duration_ms >= self.slow_ms and self.slow_ms >= 0.0
+
+    def add(
+        self, usage: Usage, arguments: list[bytes], duration_ms: float, unix_ms: int, address: str, client: bytes
+    ) -> None:
+        """Log a command that `is_slow`."""
+        if usage.operates and self.slow_ms > 0.0:
+            return
+        if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.logged_ms < DIRECT_INTERVAL_MS:
+            return
+        usage.logged_ms = unix_ms
+        shown = [arguments[0], b"(redacted)"] if usage.name in SECRET else shortened(arguments)
+        entry = SlowCommand(self._next_number, unix_ms, int(duration_ms * 1000), shown, address, client)
+        self._next_number += 1
+        self.entries.appendleft(entry)
+        self.keep(self.entries_max)
+        before = usage.slowest
+        if before is None or before.duration_us <= entry.duration_us or unix_ms - before.unix_ms > SLOWEST_KEPT_MS:
+            usage.slowest = entry
+
+    def keep(self, entries_max: int) -> None:
+        self.entries_max = entries_max
+        while len(self.entries) > entries_max:
+            self.entries.pop()
+
+    def slowest(self, unix_ms: int, count: int) -> list[SlowCommand]:
+        """The slowest commands of the last hour."""
+        found = {entry.number: entry for entry in self.entries}
+        for usage in self.usages.values():
+            if usage.slowest is not None:
+                found[usage.slowest.number] = usage.slowest
+        order = [(-one.duration_us, one.number) for one in found.values() if unix_ms - one.unix_ms <= SLOWEST_KEPT_MS]
+        return [found[pair[1]] for pair in sorted(order)[:count]]
+
+    def reset(self) -> None:
+        self.entries.clear()
+        for usage in self.usages.values():
+            usage.slowest = None
+            usage.logged_ms = 0

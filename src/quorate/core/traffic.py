@@ -1,0 +1,103 @@
+"""Samples a node's requests, to find the keys that are used most and those that may have become large.
+
+A request that is not sampled costs one decrement. The distance between samples follows the load, so a period has about
+`SAMPLES_WANTED` of them at any rate. It also varies, or a client that repeats a pattern could hide a key.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+SAMPLES_WANTED: Final = 500
+SAMPLES_SURE: Final = 3
+"""Fewer samples of a key are chance, unless every request was sampled."""
+PERIODS: Final = 12
+KEYS_KEPT: Final = 64
+"""Of each period."""
+KEYS_MAX: Final = 8_192
+"""In the current period."""
+GROWN_MAX: Final = 512
+LARGE_PUT_BYTES: Final = 16_384
+
+
+class KeyUse:
+    """Estimates for one key."""
+
+    def __init__(self) -> None:
+        self.reads = 0
+        self.writes = 0
+        self.samples = 0
+
+
+class Traffic:
+    """Call `sample` when `countdown`, which every request decrements, reaches 0."""
+
+    def __init__(self, now_ms: float) -> None:
+        self.countdown = 1
+        self.grown: dict[tuple[int, bytes, bytes], int] = {}
+        """(partition, stored bucket, key) → the bytes that were written to it. The reader empties it."""
+        self._distance = 1
+        self._random = 1  # A generator of its own leaves the simulator's random numbers as they are.
+        self._samples = 0
+        self._requests = 0
+        self._begun_ms = now_ms
+        self._uses: dict[tuple[bytes, bytes], KeyUse] = {}
+        self._periods: deque[tuple[float, dict[tuple[bytes, bytes], KeyUse]]] = deque()
+
+    def sample(self, bucket: bytes, key: bytes, is_write: bool) -> None:
+        weight = self._distance
+        use = self._uses.get((bucket, key))
+        if use is None:
+            use = KeyUse()
+            if len(self._uses) < KEYS_MAX:
+                self._uses[(bucket, key)] = use
+        use.samples += 1
+        if is_write:
+            use.writes += weight
+        else:
+            use.reads += weight
+        self._requests += weight
+        self._samples += 1
+        if self._samples % (2 * SAMPLES_WANTED) == 0:
+            self._distance *= 4
+        self._random = self._random * 48_271 % 2_147_483_647
+        self.countdown = 1 + self._random % (2 * self._distance - 1)
+
+    def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_cells: bool) -> None:
+        """Remember a large write, or a change of a collection. Small changes cannot take all the room."""
+        is_large = size_bytes >= LARGE_PUT_BYTES
+        if (is_large or changes_cells) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
+            self.grown[(partition, bucket, key)] = size_bytes
+
+    def end_period(self, now_ms: float) -> None:
+        order = sorted([(-use.reads - use.writes, name) for name, use in self._uses.items()])
+        self._periods.append((self._begun_ms, {pair[1]: self._uses[pair[1]] for pair in order[:KEYS_KEPT]}))
+        if len(self._periods) > PERIODS:
+            self._periods.popleft()
+        self._distance = max(1, self._requests // SAMPLES_WANTED)
+        self.countdown = min(self.countdown, self._distance)
+        self._uses = {}
+        self._begun_ms = now_ms
+        self._samples = 0
+        self._requests = 0
+
+    def hottest(self, now_ms: float) -> list[tuple[bytes, bytes, float, float]]:
+        """(bucket, key, reads a second, writes a second) in the kept periods, the hottest first."""
+        totals: dict[tuple[bytes, bytes], KeyUse] = {}
+        periods = [period[1] for period in self._periods]
+        periods.append(self._uses)
+        for uses in periods:
+            for name, use in uses.items():
+                total = totals.setdefault(name, KeyUse())
+                total.reads += use.reads
+                total.writes += use.writes
+                total.samples += use.samples
+        begun_ms = self._periods[0][0] if self._periods else self._begun_ms
+        seconds = max(1.0, (now_ms - begun_ms) / 1000)
+        order: list[tuple[int, tuple[bytes, bytes]]] = []
+        for name, use in totals.items():
+            if use.samples >= min(SAMPLES_SURE, use.reads + use.writes):
+                order.append((-use.reads - use.writes, name))
+        names = [pair[1] for pair in sorted(order)[:KEYS_KEPT]]
+        return [(one[0], one[1], totals[one].reads / seconds, totals[one].writes / seconds) for one in names]

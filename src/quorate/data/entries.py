@@ -1,0 +1,118 @@
+"""Keys of any type as a person browses them: a page of the contents, and edits that keep the key's lifetime."""
+
+from __future__ import annotations
+
+from math import isnan
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.core.cells import HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.core.changes import ASSIGN, IF_ABSENT, IF_UNCHANGED, REMOVE, Change
+from quorate.core.errors import CallerError
+from quorate.core.hyperloglog import estimate
+from quorate.core.pages.members import Members
+from quorate.core.record import Context
+from quorate.core.record_types import CellValue
+from quorate.core.store import GetResult, PutRequest
+from quorate.data import paged_reads
+from quorate.data.keys import Key
+from quorate.data.lifetimes import string_put
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically
+from quorate.data.types import cells
+from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
+
+
+class Row(NamedTuple):
+    name: bytes
+    """A field, a member, the index of a list's element, or the id of a stream's entry."""
+    value: CellValue | list[bytes]
+
+
+class Contents(NamedTuple):
+    total: int
+    """Of all members. Of a HyperLogLog, its estimate."""
+    rows: list[Row]
+    after: bytes | None = None
+    """Begins the next page. None: this is the last."""
+
+
+async def contents(session: Session, key: Key, found: GetResult, after: bytes | None, limit: int) -> Contents:
+    """The members that follow the row named `after`, of the collection that a get has `found`."""
+    if found.collection is None:
+        return Contents(len(found.siblings), [])
+    kind = found.collection.cells[0].name[:1]
+
+    def reader(members: Members) -> Contents:
+        if kind == HYPERLOGLOG:
+            registers = value_of(members.cells)
+            assert isinstance(registers, bytes)
+            return Contents(estimate(registers), [])
+        count = min(limit, members.chunk_members())
+        if kind == STREAM:
+            return _entries(Stream(members, 0), after, count)
+        begin = 0 if after is None else _index(after) + 1 if kind == LIST else members.index(kind + after + b"\0")
+        page = values(members.slice(begin, begin + count))
+        rows = [Row(b"%d" % at if kind == LIST else name, value) for at, (name, value) in enumerate(page, begin)]
+        return Contents(len(members), rows, rows[-1].name if begin + count < len(members) else None)
+
+    return await paged_reads.look(session, key, found, reader)
+
+
+def _entries(stream: Stream, after: bytes | None, count: int) -> Contents:
+    entries = stream.entries(0 if after is None else min(ID_MAX, parse_id(after) + 1), limit=count + 1)
+    rows = [Row(id_text(entry_id), fields) for entry_id, fields in entries[:count]]
+    return Contents(stream.length(), rows, rows[-1].name if len(entries) > count else None)
+
+
+def _index(text: bytes) -> int:
+    if not text.isdigit() or len(text) > 18:
+        raise CallerError("an element of a list is named by its index, from 0")
+    return int(text)
+
+
+async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
+    """Replace the values that a reader has `seen`, or without a context create the key.
+
+    False: nothing was written, because the key was created, deleted or given another type since. In a `conflicts=none`
+    bucket, any change counts. Elsewhere, a value that was written since stays as a sibling.
+    """
+    session.database.check_value(value)
+    found = await session.get_before_write(key)
+    if found.collection is not None or found.found != (seen is not None):
+        return False
+    context = found.context if seen is None else seen
+    request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
+    if session.is_register(key):
+        request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
+    return (await session.put(request)).done
+
+
+async def set_member(session: Session, key: Key, kind: bytes, name: bytes, value: bytes | None) -> None:
+    """Of a hash, set or sorted set. A score is text here."""
+    stored: CellValue = value
+    if kind == SORTED_SET:
+        try:
+            score = float(value or b"")
+        except ValueError:
+            score = float("nan")
+        if isnan(score):
+            raise CallerError("a score is a number, such as 1 or -0.5")
+        stored = score_of(score)
+    await cells.assign(session, key, kind, [(name, stored)])
+
+
+async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:
+    """Replace or (None) remove an element of a list. False: another element is at this index by now."""
+    at = _index(index)
+
+    async def body(inside: Session) -> bool:
+        found = await cells.look(inside, key, LIST, lambda members: members.slice(at, at + 1))
+        if not found or found[0].value != seen:
+            return False
+        change = Change(REMOVE, found[0].name) if value is None else Change(ASSIGN, found[0].name, value)
+        await inside.put(PutRequest(*key, changes=(change,)))
+        return True
+
+    return await atomically(session, [key], body)

@@ -1,0 +1,145 @@
+"""Finds the largest keys of one node.
+
+Two sources feed one short list. Writes name the keys that may have grown (`core.traffic`), so a new large key appears
+within seconds in a store of any size. A search of the disk finds the others. It runs only after an operator has asked,
+as background work, over the partitions of which this node is the first replica in reach.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.core.activity import TOP_MAX, LargeKey, text_of
+from quorate.core.envelope import unpack
+from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.key_summary import KeySummary, summary_of
+from quorate.core.keyspace import bucket_name, split_storage_key, storage_key
+from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.core.ports import Space
+from quorate.core.record import decode_record
+from quorate.core.store import got
+from quorate.node.peers.steps import admission, pause, run
+from quorate.node.serving.coordinator import Coordinator
+
+CHUNK_RECORDS: Final = 256
+CHUNK_PAUSE_MS: Final = 5
+SEARCH_VALID_MS: Final = 60_000
+SEARCH_REST: Final = 20
+"""The next search may begin after this multiple of the duration of the last one."""
+CHECK_VALID_MS: Final = 2_000
+GROWN_BYTES_MAX: Final = 2 * MIB
+"""Read in one period of sampling."""
+
+
+class LargeKeys:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._load = coordinator.load
+        self._found: dict[bytes, KeySummary] = {}
+        """By storage key."""
+        self._floor_bytes = 0
+        self._searching = self._stopped = False
+        self._search_due_ms = self._check_due_ms = 0.0
+        self.searched = 0.0
+        """The share of the partitions that the current search, or the last one, has covered."""
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    async def largest(self) -> list[LargeKey]:
+        """The largest keys that are known, with their present sizes. Begins a search if one is due."""
+        now_ms = self._ports.clock.monotonic_ms()
+        if not self._searching and now_ms >= self._search_due_ms and self._view.serves:
+            run(self._search(), lambda _: None)
+        if now_ms >= self._check_due_ms:
+            self._check_due_ms = now_ms + CHECK_VALID_MS
+            await self.check_grown()
+            for key in list(self._found):
+                self._check(key)
+                await pause(self._ports, 0)
+        found = []
+        for stored_key, summary in self._found.items():
+            _, bucket, key = split_storage_key(stored_key)
+            found.append(LargeKey(text_of(bucket_name(bucket)), text_of(key), key, summary.type, summary.size_bytes))
+        return found
+
+    async def check_grown(self) -> None:
+        """Measure the keys that writes have named, the largest writes first."""
+        grown, self._load.traffic.grown = self._load.traffic.grown, {}
+        size_bytes = 0
+        for place, name in enumerate(sorted(grown, key=lambda one: -grown[one])):
+            size_bytes += self._check(storage_key(*name))
+            if size_bytes > GROWN_BYTES_MAX:
+                return
+            if place % 64 == 63:
+                await pause(self._ports, 0)
+
+    def _check(self, key: bytes) -> int:
+        """Returns the number of bytes read."""
+        if self._found.pop(key, None) is not None:
+            self._floor_bytes = 0
+        try:
+            stored = None if self._stopped else self._ports.engine.get(Space.DATA, key)
+        except StorageError:
+            return 0
+        if stored is None:
+            return 0
+        self._consider(key, stored)
+        return len(stored)
+
+    def _consider(self, key: bytes, stored: bytes) -> None:
+        try:
+            record = decode_record(unpack(key, stored)[2])
+        except (DamagedRecord, msgspec.DecodeError):
+            return  # The sweep reports it.
+        if not record.cells and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
+            return
+        _, bucket, name = split_storage_key(key)
+        summary = summary_of(name, got(record, 0, self._ports.clock.wall_ms()))
+        if summary.size_bytes <= self._floor_bytes or not self._view.bucket_generations.is_live(bucket):
+            return
+        found = self._found
+        found[key] = summary
+        if len(found) > TOP_MAX:
+            self._floor_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
+
+    async def _search(self) -> None:
+        clock, partitions = self._ports.clock, self._view.ring.partitions
+        begun_ms, self._searching, self.searched = clock.monotonic_ms(), True, 0.0
+        try:
+            for partition in range(partitions):
+                start, end = partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big")
+                while not self._stopped and (start := self._chunk(start, end)):
+                    await admission(self._ports, self._load.background, 1)
+                    await pause(self._ports, CHUNK_PAUSE_MS)
+                self.searched = (partition + 1) / partitions
+                await pause(self._ports, 1)
+        except StorageError:
+            pass  # `searched` stays below 1, and the sweep reports the disk.
+        finally:
+            now_ms, self._searching = clock.monotonic_ms(), False
+            self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
+
+    def _chunk(self, start: bytes, end: bytes) -> bytes:
+        """Where to continue; empty at the end. Raises `StorageError`."""
+        size_bytes, own, last_bucket = 0, False, b""
+        for count, (key, stored) in enumerate(self._ports.engine.scan(Space.DATA, start, end), 1):
+            partition, bucket, _ = split_storage_key(key)
+            if bucket != last_bucket:
+                own, last_bucket = self._is_first_replica(partition, bucket), bucket
+            if own:
+                self._consider(key, stored)
+            size_bytes += len(stored)
+            if count >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                return key + b"\0"
+        return b""
+
+    def _is_first_replica(self, partition: int, bucket: bytes) -> bool:
+        own, keepers = self._ports.number, self._view.bucket(bucket).placements[partition].keepers
+        return next((one for one in keepers if one == own or self._peers.usable(one)), 0) == own

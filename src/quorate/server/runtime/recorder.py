@@ -1,0 +1,117 @@
+"""Keeps a node's last hour in memory for the console: figures at fixed times, and the recent lines of its log."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from quorate._platform import resident_bytes
+from quorate.core.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
+from quorate.core.command_log import CommandLog
+from quorate.core.errors import StorageError
+from quorate.core.measures import quantile_ms
+from quorate.node.node import Node
+from quorate.node.reports.activity import ActivityReports
+
+EVENT_CHARACTERS_MAX: Final = 500
+_FAILURES: Final = ("unavailable", "overloaded", "unknown")
+_NOT_EVENTS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
+"""Their lines are about single requests, and would displace all others."""
+
+
+class _Totals(NamedTuple):
+    now_ms: float
+    gets: int
+    puts: int
+    failures: int
+    get_counts: list[int]
+    put_counts: list[int]
+    processor_s: float
+
+
+class _Events(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__(logging.INFO)
+        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.name.startswith(_NOT_EVENTS):
+            return
+        try:
+            text = record.getMessage()[:EVENT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+        except Exception:  # A log call must never end a request.
+            self.handleError(record)
+        else:
+            self.events.append(Event(int(record.created * 1000), record.levelname.lower(), text))
+
+
+class Recorder:
+    """Runs from its creation until `stop`."""
+
+    def __init__(self, node: Node, log: CommandLog, last_backup: Callable[[], LastBackup | None]) -> None:
+        self._node = node
+        self._last_backup = last_backup
+        self._points: deque[Point] = deque(maxlen=POINTS_MAX)
+        self._events = _Events()
+        self._totals = self._read_totals()
+        self.reports = ActivityReports(node.coordinator, log, self._history)
+        logging.getLogger("quorate").addHandler(self._events)
+        self._schedule()
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        self.reports.stop()
+        logging.getLogger("quorate").removeHandler(self._events)
+
+    def _history(self, since_ms: int) -> NodeHistory:
+        events = [event for event in self._events.events.copy() if event.unix_ms >= since_ms]
+        return NodeHistory([point for point in self._points if point.unix_ms >= since_ms], events, self._last_backup())
+
+    def _schedule(self) -> None:
+        """All nodes measure at the same times of the wall clock, so that their points can be added."""
+        now_ms = self._node.ports.clock.wall_ms()
+        due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
+        self._timer = self._node.ports.scheduler.call_later(due_ms - now_ms, lambda: self._step(due_ms))
+
+    def _step(self, unix_ms: int) -> None:
+        self._schedule()
+        self.reports.end_period()
+        before, now = self._totals, self._read_totals()
+        self._totals = now
+        seconds = max(0.001, (now.now_ms - before.now_ms) / 1000)
+        gets = [count - earlier for count, earlier in zip(now.get_counts, before.get_counts, strict=True)]
+        puts = [count - earlier for count, earlier in zip(now.put_counts, before.put_counts, strict=True)]
+        try:
+            data_bytes = self._node.ports.engine.data_bytes()
+        except StorageError:
+            data_bytes = 0
+        point = Point(
+            unix_ms,
+            round((now.gets - before.gets) / seconds, 1),
+            round((now.puts - before.puts) / seconds, 1),
+            round((now.failures - before.failures) / seconds, 1),
+            quantile_ms(gets, 0.5),
+            quantile_ms(gets, 0.99),
+            quantile_ms(puts, 0.5),
+            quantile_ms(puts, 0.99),
+            sum([count.hints for count in self._node.storage.hints.by_home.values()]),
+            data_bytes,
+            resident_bytes(),
+            round((now.processor_s - before.processor_s) / seconds, 3),
+        )
+        self._points.append(point)
+
+    def _read_totals(self) -> _Totals:
+        measures = self._node.measures
+        return _Totals(
+            self._node.ports.clock.monotonic_ms(),
+            sum(measures.gets.values()),
+            sum(measures.puts.values()),
+            sum([measures.gets[kind] + measures.puts[kind] for kind in _FAILURES]),
+            measures.get_latency.counts.copy(),
+            measures.put_latency.counts.copy(),
+            time.process_time(),
+        )

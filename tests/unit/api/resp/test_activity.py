@@ -1,0 +1,125 @@
+"""SLOWLOG, MEMORY USAGE, INFO and KV.TOP."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from quorate.core.activity import NodeHistory, TopDocument
+from quorate.core.bucket_sizes import BucketSize, SizesPage, SizesRequest
+from quorate.core.command_log import ARGUMENTS_MAX, CommandLog
+from quorate.core.store import PutRequest
+from quorate.node.reports.activity import ActivityReports
+from tests.unit.api.resp.test_rights import session_of
+from tests.unit.resp_session import Session, command
+from tests.unit.small_cluster import SmallCluster
+
+
+def fields(session: Session, *sections: str) -> dict[str, str]:
+    lines = session.call("INFO", *sections).decode().splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def test_a_command_that_waits_for_replicas_is_logged() -> None:
+    session = Session()
+    session.call("SET", "carts:fast", "milk")
+    session.store.mode = "held"
+    for words in (("GET", "carts:slow"), ("HGET", "carts:slow", "field")):
+        session.receive(command(*words))
+        session.clock.monotonic += 25
+        session.store.release()
+        session.scheduler.run()
+    entries = session.call("SLOWLOG", "GET")
+    assert [entry[2:5] for entry in entries] == [
+        [25_000, [b"HGET", b"carts:slow", b"field"], b"127.0.0.1:50000"],
+        [25_000, [b"GET", b"carts:slow"], b"127.0.0.1:50000"],
+    ]
+    assert fields(session, "commandstats")["cmdstat_get"].startswith("calls=1,usec=25000,")
+    assert (session.call("SLOWLOG", "RESET"), session.call("SLOWLOG", "LEN")) == (b"OK", 0)
+
+
+def test_the_log_is_bounded_and_has_no_passwords() -> None:
+    session = Session(password="sesame")
+    session.call("AUTH", "sesame")
+    session.call("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 3)
+    for _ in range(5):
+        session.call("SADD", "carts:a", *[b"%d" % number * 500 for number in range(50)])
+    session.call("HELLO", 2, "AUTH", "default", "sesame")
+    entries = session.call("SLOWLOG", "GET", -1)
+    assert len(entries) == 3
+    assert "sesame" not in str(entries)
+    assert len(entries[1][3]) == ARGUMENTS_MAX
+    assert max(map(len, entries[1][3])) < 200
+
+
+def test_a_flood_does_not_displace_the_slowest_command() -> None:
+    log = CommandLog()
+    log.add(log.usage("eval", False), [b"EVAL"], 900.0, 1, "", b"")
+    for unix_ms in range(1_000):
+        log.add(log.usage("hget", False), [b"HGET"], 11.0, unix_ms, "", b"")
+    assert log.slowest(1_000, 1)[0].arguments == [b"EVAL"]
+
+
+def test_commands_are_counted_by_their_outcome() -> None:
+    session = session_of()
+    session.call("SET", "carts:a", "milk")
+    session.error("SET", "payroll:a", "1")
+    session.error("INCR", "carts:a")
+    found = fields(session, "all")
+    assert found["cmdstat_set"].startswith("calls=1,")
+    assert found["cmdstat_set"].endswith("rejected_calls=1,failed_calls=0")
+    assert found["cmdstat_incr"].endswith("rejected_calls=0,failed_calls=1")
+    assert "cmdstat_set" not in fields(session)
+
+
+def test_the_size_of_a_key_follows_its_contents() -> None:
+    session = Session()
+    session.call("SET", "carts:a", b"x" * 1_000)
+    session.call("HSET", "carts:b", "one", b"x" * 1_000, "two", b"x" * 1_000)
+    assert session.call("MEMORY", "USAGE", "carts:a") == 1_001
+    assert 2_000 < session.call("MEMORY", "USAGE", "carts:b", "SAMPLES", 0) < 2_020
+    assert session.call("MEMORY", "USAGE", "carts:none") is None
+    assert "MEMORY USAGE" in session.error("MEMORY", "STATS", "carts:a")
+
+
+def test_the_keyspace_has_only_buckets_that_the_user_may_read() -> None:
+    session = session_of()
+    admin = Session(server=session.server)
+    admin.call("AUTH", "sesame")
+    page = SizesPage([BucketSize(b"carts", 1, 9), BucketSize(b"payroll", 1, 9)], "")
+    session.store.bucket_sizes = lambda request, reply: reply(page)  # type: ignore[method-assign]
+    assert fields(admin, "keyspace")["db0"].startswith("keys=2,")
+    assert fields(session, "keyspace")["db0"].startswith("keys=1,")
+
+
+def test_keys_with_lifetimes_are_counted() -> None:
+    cluster = SmallCluster(4)
+    for number, ttl_ms in enumerate((0, 60_000, 120_000)):
+        cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"%d" % number, b"x", w=3, ttl_ms=ttl_ms)))
+    [size] = cluster.call(partial(cluster.nodes[2].bucket_sizes, SizesRequest())).buckets
+    assert (size.keys, size.expiring) == (3, 2)
+    assert 80_000 < size.mean_ttl_ms <= 90_000
+
+
+def test_any_node_finds_the_hot_and_large_keys_of_all() -> None:
+    cluster = SmallCluster(4)
+    reports: dict[int, Any] = {
+        number: ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))
+        for number, node in cluster.nodes.items()
+    }
+    for size in range(1, 60):
+        cluster.put(1, b"key%d" % size, b"x" * 10 * size)
+    for number in (2, 3, 4) * 10:
+        cluster.get(number, b"key7")
+    top: TopDocument = cluster.call(reports[1].top)
+    assert (top.hot_keys[0].key, top.missing) == ("key7", [])
+    assert top.hot_keys[0].reads_per_s > 20 * top.hot_keys[0].writes_per_s
+    cluster.world.run(3_000)
+    top = cluster.call(reports[1].top)
+    assert top.searched == 1
+    assert [one.key for one in top.large_keys[:3]] == ["key59", "key58", "key57"]
+
+    cluster.call(lambda reply: cluster.nodes[2].put(PutRequest(b"b", b"new", b"x" * 20_000), reply))
+    cluster.delete(1, b"key59", None)
+    cluster.world.run(3_000)
+    assert [one.key for one in cluster.call(reports[3].top).large_keys[:2]] == ["new", "key58"]
