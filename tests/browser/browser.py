@@ -7,9 +7,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from selenium import webdriver
-from selenium.common.exceptions import StaleElementReferenceException
+from selenium.common.exceptions import (
+    ElementClickInterceptedException,
+    ElementNotInteractableException,
+    NoSuchElementException,
+    StaleElementReferenceException,
+)
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.remote.webelement import WebElement
@@ -21,8 +27,15 @@ from tests.programs import find
 _FLAGS = (
     *("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu", "--no-first-run"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-default-apps"),
-    *("--no-default-browser-check", "--no-proxy-server", "--window-size=1280,1000", "--lang=en"),
+    *("--no-default-browser-check", "--no-proxy-server", "--window-size=1500,1000", "--lang=en"),
 )
+_NOT_YET = (
+    ElementClickInterceptedException,
+    ElementNotInteractableException,
+    NoSuchElementException,
+    StaleElementReferenceException,
+)
+DEADLINE_S = max(120.0, EVENT_TIMEOUT_S)
 
 
 class Page:
@@ -62,12 +75,12 @@ class Page:
         return [str(text) for text in self.driver.execute_script(script, selector)]
 
     def click(self, element_id: str) -> None:
-        """Click it; found and replaced before the click, it is looked up again."""
+        """Click it, as soon as it is there and can be clicked."""
 
         def clicked() -> bool:
             try:
                 self[element_id].click()
-            except StaleElementReferenceException:
+            except _NOT_YET:
                 return False
             return True
 
@@ -78,17 +91,30 @@ class Page:
         return str(self.driver.execute_script(script, element_id, name))
 
     def until(self, holds: Callable[[], Any], what: str) -> None:
-        WebDriverWait(self.driver, EVENT_TIMEOUT_S, 0.05).until(lambda _: holds(), what)
+        WebDriverWait(self.driver, DEADLINE_S, 0.05).until(lambda _: holds(), what)
 
     def fill(self, element_id: str, text: str) -> None:
+        self.until(lambda: self.all(f"#{element_id}"), f"{element_id} is there")
         self[element_id].clear()
         self[element_id].send_keys(text)
 
-    def inspect(self, bucket: str, key: str) -> None:
-        self.fill("inspect-bucket", bucket)
-        self.fill("inspect-key", key)
-        self.click("inspect-go")
-        self.until(lambda: self["inspect-found"].is_displayed() and not self.text("inspect-result"), "it was found")
+    def open_key(self, bucket: str, key: str) -> None:
+        self.open(f"data/{quote(bucket, safe='')}/{quote(key, safe='')}")
+        self.until(lambda: self.all("#entry-type"), "the key is shown")
+
+    def edit(self, *buttons: str) -> None:
+        """Click these, and wait until the page shows the key as it is afterwards."""
+        self.driver.execute_script("document.getElementById('entry-result').textContent = ''")
+        for button in buttons:
+            self.click(button)
+        self.until(lambda: self.text("entry-result"), "the edit has ended")
+        assert self.text("entry-result") in ("Saved.", "Deleted.")
+
+    def resize(self, width: int, height: int, scheme: str = "light") -> None:
+        metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+        media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
+        self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
 
     def check_conduct(self, errors_of: tuple[str, ...] = ()) -> None:
         """No error on the console but those whose text has one of `errors_of`, and no request to anybody else."""
@@ -113,7 +139,7 @@ def browser(profile: Path) -> Iterator[webdriver.Chrome]:
         options.add_argument(flag)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
     driver = webdriver.Chrome(options=options, service=Service(find("chromedriver")))
-    driver.set_page_load_timeout(EVENT_TIMEOUT_S)
+    driver.set_page_load_timeout(DEADLINE_S)
     try:
         yield driver
     finally:

@@ -1,95 +1,99 @@
-"""The pictures of the dashboard in docs/images, taken of a real cluster: `python -m tests.browser.screenshots`."""
+"""Takes the pictures of the console, of the default cluster: `python -m tests.browser.screenshots [FOLDER]`.
+
+They go to docs/images. With a folder, it also saves every view there, wide and narrow.
+"""
 
 from __future__ import annotations
 
-import http.client
+import json
+import math
+import random
 import sys
 import tempfile
 import threading
+import time
+from contextlib import suppress
 from pathlib import Path
-from urllib.parse import quote
+from typing import Any
 
+import redis
+
+from quorate.core.limits import PARTITIONS_DEFAULT
 from tests.browser.browser import Page, browser
 from tests.conftest import free_base_port, run_cli
 from tests.integration.test_up import Up
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
-NODES = 5
+SLOW_SCRIPT = "for i = 1, 300 do redis.call('HINCRBY', KEYS[1], i % 50, i) end"
 
 
-class Load:
-    """Reads and writes until it is ended, so that there is something to see."""
-
-    def __init__(self, addresses: list[str]) -> None:
-        self._ended = threading.Event()
-        self._threads = [threading.Thread(target=self._work, args=(address,)) for address in addresses]
-        for thread in self._threads:
-            thread.start()
-
-    def _work(self, address: str) -> None:
-        connection = http.client.HTTPConnection(address, timeout=5)
-        number = 0
-        while not self._ended.is_set():
-            number += 1
-            path = f"/v1/buckets/sessions/keys/user{number % 500}"
-            try:
-                for method in ("PUT", "GET", "GET", "GET"):
-                    connection.request(method, path, b"x" * 200 if method == "PUT" else None)
-                    connection.getresponse().read()
-            except (OSError, http.client.HTTPException):
-                connection.close()
-            self._ended.wait(0.01)
-
-    def end(self) -> None:
-        self._ended.set()
-        for thread in self._threads:
-            thread.join()
+def fill(client: Any) -> None:
+    for number in range(40):
+        cart = json.dumps({"items": ["milk", "eggs", "tea"][: 1 + number % 3], "coupon": None})
+        client.execute_command("KV.PUT", f"carts:customer-{number:03}", cart, "TYPE", "application/json")
+        client.expire(f"carts:customer-{number:03}", 3_600 * (1 + number))
+    for cart in ('{"items": ["milk", "bread"]}', '{"items": ["milk", "eggs"]}'):
+        client.execute_command("KV.PUT", "carts:alice", cart, "CTX", "", "TYPE", "application/json")
+    client.hset("users:alice", mapping={"name": "Alice", "plan": "team", "visits": 42})
+    client.zadd("games:leaderboard", {f"player-{number}": number * 7 % 1_000 for number in range(2_000)})
+    client.set("reports:2026-q4.pdf", b"%PDF" * 150_000)
+    with suppress(redis.ResponseError):  # A busy machine may exceed the time limit.
+        client.eval(SLOW_SCRIPT, 1, "jobs:totals")
 
 
-def take(page: Page, name: str, height: int) -> None:
-    """Save what the page shows, to this height."""
-    size = {"width": 1180, "height": height, "deviceScaleFactor": 1, "mobile": False}
-    page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
-    page.driver.execute_script("scrollTo(0, 0)")
-    page.driver.save_screenshot(str(IMAGES / f"{name}.png"))
+def work(client: Any, ended: threading.Event) -> None:
+    """Reads and writes at a changing rate, so that there is something to see."""
+    while not ended.wait(0.03 + 0.015 * math.sin(time.monotonic() / 9)):
+        with suppress(redis.RedisError):
+            client.set(f"sessions:s{random.randrange(500)}", b"x" * 200)
+            client.mget("users:settings", f"sessions:s{random.randrange(500)}", f"sessions:s{random.randrange(5)}")
 
 
-def scheme(page: Page, name: str) -> None:
-    media = {"features": [{"name": "prefers-color-scheme", "value": name}]}
-    page.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
+def take(page: Page, path: Path, width: int, height: int, scheme: str = "light") -> None:
+    page.resize(width, height, scheme)
+    page.driver.execute_async_script("scrollTo(0, 0); setTimeout(arguments[0], 700)")  # The charts follow the size.
+    page.driver.save_screenshot(str(path))
+
+
+def points(page: Page) -> int:
+    return int(page.attribute("charts", "data-points") or 0)
+
+
+def take_all(page: Page, folder: Path | None) -> None:
+    page.open()
+    page.fill("locate-bucket", "carts")
+    page.fill("locate-key", "alice")
+    page.click("locate-go")
+    page.until(lambda: points(page) >= 12, "there is a history")
+    if folder:
+        take(page, folder / "healthy.png", 1600, 1500)
+    page.click("local-n3-kill")
+    page.until(lambda: points(page) >= 18, "the history shows the fault")
+    take(page, IMAGES / "dashboard-overview.png", 1440, 1010)
+    page.open_key("carts", "alice")
+    page.until(lambda: page.all("#replicas-ring svg") and page.all("#keys a") and page.all(".picks a"), "all is shown")
+    take(page, IMAGES / "dashboard-inspect.png", 1440, 1010, "dark")
+    for view in ("overview", "data/games/leaderboard", "activity", "cluster") if folder else ():
+        page.open(view)
+        for width, height in ((1600, 1000), (390, 1700)):
+            take(page, (folder or IMAGES) / f"{view.partition('/')[0]}-{width}.png", width, height)
 
 
 def main() -> int:
-    with tempfile.TemporaryDirectory() as folder, browser(Path(folder) / "profile") as driver:
-        up = Up(Path(folder) / "data", free_base_port(), "--nodes", str(NODES), "--partitions", "256")
-        load = None
+    with tempfile.TemporaryDirectory() as scratch, browser(Path(scratch) / "profile") as driver:
+        up = Up(Path(scratch) / "data", free_base_port(), "--partitions", str(PARTITIONS_DEFAULT))
+        ended = threading.Event()
         try:
-            addresses = up.wait_for("ready")["nodes"]
-            web = [f"127.0.0.1:{int(address.rpartition(':')[2]) + 100}" for address in addresses.values()]
-            run_cli("bucket", "set", "sessions", "conflicts=lww", "--node", addresses["n1"])
-            page = Page(driver, f"http://{web[0]}")
-            scheme(page, "light")
-            load = Load(web[:3])
-            page.open()
-            page.until(lambda: page.text("p999-put").endswith(" ms"), "there are latencies")
-            page.click("local-n4-kill")
-            page.until(lambda: page.attribute("node-n4", "data-state") == "unreachable", "n4 is down")
-            points = "return document.querySelector('#figures polyline')?.getAttribute('points').split(' ').length ?? 0"
-            page.until(lambda: page.driver.execute_script(points) >= 30, "there is something to see")
-            take(page, "dashboard-overview", 1480)
-            for value in (b'{"milk": 1}', b'{"eggs": 6}'):
-                connection = http.client.HTTPConnection(web[1], timeout=5)
-                headers = {"Content-Type": "application/json"}
-                connection.request("PUT", f"/v1/buckets/carts/keys/{quote('alice')}", value, headers)
-                connection.getresponse().read()
-                connection.close()
-            scheme(page, "dark")
-            page.open("inspect")
-            page.inspect("carts", "alice")
-            take(page, "dashboard-inspect", 1240)
+            address = up.wait_for("ready")["nodes"]["n1"]
+            port = int(address.rpartition(":")[2])
+            run_cli("bucket", "set", "jobs", "conflicts=none", "--node", address)
+            client = redis.Redis(port=port)
+            fill(client)
+            run_cli("backup", str(Path(scratch) / "backups"), "--node", address)
+            threading.Thread(target=work, args=(client, ended), daemon=True).start()
+            take_all(Page(driver, f"http://127.0.0.1:{port + 100}"), Path(sys.argv[1]) if sys.argv[1:] else None)
         finally:
-            if load is not None:
-                load.end()
+            ended.set()
             up.end()
     return 0
 

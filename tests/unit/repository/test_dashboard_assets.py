@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from importlib.resources import files
 from typing import get_args
 
 import pytest
@@ -27,7 +28,7 @@ def text_of(name: str) -> str:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_text_can_never_become_markup_and_nothing_comes_from_elsewhere(name: str) -> None:
-    text = text_of(name)
+    text = text_of(name).removeprefix("/*! https://github.com/leeoniya/uPlot")
     for word in FORBIDDEN:
         assert word not in text, word
     assert not re.findall(r"(?:https?:)?//[a-z0-9.-]+\.[a-z]{2,}", text.replace(SVG_NAMESPACE, ""))
@@ -46,6 +47,10 @@ def test_all_that_is_named_is_there() -> None:
         if name.endswith(".js"):
             used = set(re.findall(r'byId\("([^"]+)"\)', text_of(name)))
             assert used <= ids, name
+
+
+def test_the_chart_library_comes_with_its_licence() -> None:
+    assert "MIT License" in files("quorate.dashboard").joinpath("static/uplot.LICENSE.txt").read_text(encoding="utf-8")
 
 
 def test_every_field_has_a_label() -> None:

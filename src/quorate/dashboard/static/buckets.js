@@ -62,7 +62,7 @@ function draw({ bucket, properties: found }) {
 async function save() {
   const changes = {};
   for (const [name, value] of Object.entries(loaded.properties)) {
-    const text = byId(`bucket-field-${name}`).value;
+    const text = byId(`bucket-field-${name}`)?.value ?? String(value);
     if (text !== String(value)) changes[name] = typeof value === "number" || (name === "w" && text !== "each") ? Number(text) : typeof value === "boolean" ? text === "true" : text;
   }
   try {

@@ -21,22 +21,25 @@ function fill(element, { on = {}, data = {}, ...attributes }, children) {
     if (value === true) element.setAttribute(name, "");
     else if (value !== false && value !== null && value !== undefined) element.setAttribute(name, String(value));
   }
-  element.append(...children.flat().filter((child) => child !== null && child !== undefined).map(asNode));
+  element.append(...nodesOf(children));
   return element;
 }
+
+const nodesOf = (children) => children.flat(3).filter((child) => child !== null && child !== undefined && child !== false).map(asNode);
 
 const asNode = (child) => (child instanceof Node ? child : document.createTextNode(String(child)));
 
 /** Put `children` in the place of what `parent` holds. Focus within it is kept, by the id of what had it. */
 export function show(parent, ...children) {
-  const focused = parent.contains(document.activeElement) ? document.activeElement.id : "";
-  parent.replaceChildren(...children.flat().map(asNode));
-  if (focused) byId(focused)?.focus();
+  const focused = parent.contains(document.activeElement) ? document.activeElement.id : null;
+  parent.replaceChildren(...nodesOf(children));
+  if (focused !== null) (byId(focused) ?? parent).focus({ preventScroll: true });
 }
 
-/** Rows of a table: `columns` are texts, `rows` elements. */
-export function table(parent, columns, rows) {
-  show(parent, h("thead", {}, h("tr", {}, columns.map((column) => h("th", { scope: "col" }, column)))), h("tbody", {}, rows));
+/** Fill a table: `columns` are texts, `rows` elements. Without rows it shows `empty`, if that is given. */
+export function table(parent, columns, rows, empty = "") {
+  if (empty && !rows.length) return show(parent, h("tbody", {}, h("tr", {}, h("td", { class: "empty" }, empty))));
+  return show(parent, h("thead", {}, h("tr", {}, columns.map((column) => h("th", { scope: "col" }, column)))), h("tbody", {}, rows));
 }
 
 export function duration(seconds) {
@@ -49,14 +52,41 @@ export function duration(seconds) {
 
 export function size(bytes) {
   let left = bytes;
-  for (const unit of ["bytes", "KiB", "MiB"]) {
-    if (left < 1024) return unit === "bytes" ? `${left} bytes` : `${left.toFixed(1)} ${unit}`;
+  for (const unit of ["B", "KiB", "MiB"]) {
+    if (left < 1024) return unit === "B" ? `${Math.round(left)} B` : `${left.toFixed(1)} ${unit}`;
     left /= 1024;
   }
   return `${left.toFixed(1)} GiB`;
 }
 
 export const number = (value) => (value === null || value === undefined ? "–" : Math.round(value).toLocaleString("en"));
+
+export const milliseconds = (value) => (value === null ? "–" : value >= 1000 ? `${Number((value / 1000).toPrecision(3))} s` : `${Number(value.toPrecision(value < 10 ? 2 : 3))} ms`);
+
+export const clock = (unixMs) => new Date(unixMs).toLocaleTimeString("en-GB");
+
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+
+export const badge = (type, text = type) => h("span", { class: "badge", data: { type } }, text);
+
+export const fact = (name, value, id) => h("div", {}, h("dt", {}, name), h("dd", { id }, value));
+
+/** Text in which `commands` appear as code. */
+export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
+/** Resolves to true if the user confirms the deletion. */
+export function confirmed(question, subject) {
+  const dialog = byId("confirm");
+  byId("confirm-title").textContent = question;
+  byId("confirm-subject").textContent = subject;
+  byId("confirm-yes").onclick = () => dialog.close("yes");
+  byId("confirm-no").onclick = () => dialog.close();
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
+}
 
 /** Say how something went, for eyes and for screen readers. */
 export function say(element, text, bad = false) {

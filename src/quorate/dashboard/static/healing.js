@@ -1,4 +1,4 @@
-// Hints by home, and how far replicas have been compared.
+// Hints by replica, and how far replicas have been compared.
 
 import { byId, duration, h, number, show, size } from "./dom.js";
 

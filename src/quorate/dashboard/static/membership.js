@@ -80,7 +80,7 @@ function actions(member, candidates) {
   const weight = h("input", { type: "number", min: 1, max: 1000, value: member.weight, id: `weight-of-${member.name}`, "aria-label": `Weight of ${member.name}` });
   const row = [
     button("Leave …", `leave-${member.name}`, () => propose("leave", { node: member.name, ...stopped })),
-    weight, button("Weigh …", `weigh-${member.name}`, () => propose("weight", { node: member.name, weight: Number(weight.value) })),
+    weight, button("Set weight …", `weigh-${member.name}`, () => propose("weight", { node: member.name, weight: Number(weight.value) })),
   ];
   if (candidates.length) {
     const by = h("select", { id: `by-${member.name}`, "aria-label": `Replacement for ${member.name}` }, candidates.map((candidate) => h("option", {}, candidate.name)));
@@ -104,7 +104,7 @@ export function drawTransfer(transfers) {
       return h("li", {}, h("span", {}, member.name), h("progress", { max: member.partitions, value: done, "aria-label": `${member.name}: ${text}` }), h("span", {}, text));
     })),
     h("ul", { class: "note" }, [...(transfers.blocked || []), ...transfers.waiting].map((text) => h("li", {}, text))),
-    button("Take it back …", "abort", () => propose("abort", {})),
+    button("Abort …", "abort", () => propose("abort", {})),
   );
 }
 

@@ -1,98 +1,99 @@
-// The ring drawn as a ring: one path for each owner, however many partitions it has, a thin ring of zones outside, and
-// marks where partitions still have to come. Owners differ by colour, and by hatching from the ninth on and in the legend.
+// The ring. Neighbouring partitions have different owners, so a drawing of each one is a blur. This one gives each node
+// one arc for its share, and a strip below it shows a few partitions in their real order.
 
-import { byId, h, s, show } from "./dom.js";
+import { where } from "./api.js";
+import { byId, h, number, s, say, show, sum } from "./dom.js";
 
-const CENTRE = 160;
-const OWNERS = [100, 138];
-const ZONES = [142, 148];
-const MARKS = [150, 157];
-const COLOURS = 8;
-
+const [CENTRE, INNER, OUTER, LABEL] = [170, 92, 120, 148];
+const LABELS_MAX = 16;
+const STRIP = 10;
+const HUES = 8;
+const places = new Map([["ring", null]]); // By the id of each drawing: the key's place (/v1/where) that it shows.
+let ring = null;
+let members = [];
 let drawn = "";
 
-/** Draw `ring` (/v1/cluster/ring) with the states of its members, by name, and `transfers`. Only if something changed. */
-export function drawRing(ring, states, transfers) {
-  const waiting = (transfers.members || []).flatMap((member) => member.waits_for.map((wait) => wait.partitions));
-  const now = JSON.stringify([ring.version, ring.owners.length, [...states], waiting, transfers.plan]);
+export function setUpRing() {
+  byId("locate-form").addEventListener("submit", async (event) => {
+    event.preventDefault();
+    try {
+      const place = await where(byId("locate-bucket").value, byId("locate-key").value);
+      showPlace("ring", place);
+      say(byId("ring-note"), `Replicas: ${place.preference_list.join(", ")}. Fallbacks: ${place.fallbacks.join(", ") || "none"}.`);
+    } catch (error) {
+      say(byId("ring-note"), error.message, true);
+    }
+  });
+}
+
+/** Take /v1/cluster/ring and /v1/cluster, and draw again if they have changed. */
+export function followRing(newRing, cluster) {
+  [ring, members] = [newRing, cluster.members];
+  const now = JSON.stringify([ring.version, members.map((member) => [member.name, member.report.state, member.tokens])]);
   if (now === drawn) return;
   drawn = now;
-  const shares = new Map();
-  const bands = new Map(); // Each region has all partitions, so each is a ring within the ring.
-  const rings = [ring.owners, ...Object.values(ring.further ?? {})];
-  rings.forEach((owners, index) => spans(owners).forEach((runs, owner) => {
-    shares.set(owner, runs);
-    bands.set(owner, band(index, rings.length));
-  }));
-  const owners = ring.members.map((member, index) => arcs(shares.get(member.number) || [], ring.partitions, bands.get(member.number) || OWNERS, look(index, states.get(member.name)), member.name));
-  const title = `Ring of ${ring.partitions} partitions, owned by ${ring.members.map((member) => member.name).join(", ")}`;
-  show(
-    byId("ring"),
-    s(
-      "svg", { viewBox: "0 0 320 320", role: "img", "aria-label": title },
-      owners, rings.length > 1 ? [] : zones(ring), marks(waiting, ring.partitions),
-      s("text", { x: CENTRE, y: CENTRE - 2 }, `${ring.partitions} partitions`),
-      s("text", { x: CENTRE, y: CENTRE + 18, class: "small" }, `ring version ${ring.version}`),
-    ),
-  );
-  const total = ring.owners.length;
-  show(byId("ring-legend"), ring.members.map((member, index) => {
-    const owned = (shares.get(member.number) || []).reduce((sum, [first, last]) => sum + last - first, 0);
-    const swatch = s("svg", { viewBox: "0 0 10 10", "aria-hidden": "true" }, s("rect", { width: 10, height: 10, class: look(index) }));
-    return h("li", {}, swatch, `${member.name} ${((100 * owned) / total).toFixed(1)} %${place(member)}`);
-  }));
-  byId("ring-note").textContent = transfers.plan ? `Changing: ${transfers.stage}. Red marks show partitions that are still to be moved.` : "";
+  for (const [id, place] of places) showPlace(id, place);
 }
 
-const look = (index, state) => `fill${index % COLOURS}${index >= COLOURS ? " hatch" : ""}${state && state !== "up" ? " absent" : ""}`;
-
-const place = ({ region, zone }) => (region || zone ? ` (${[region, zone].filter(Boolean).join(", ")})` : "");
-
-/** [inner, outer] radius of one of `count` rings, the first outside. */
-function band(index, count) {
-  const width = (OWNERS[1] - OWNERS[0]) / count;
-  return [OWNERS[1] - (index + 1) * width + (count > 1 ? 1 : 0), OWNERS[1] - index * width];
-}
-
-/** Owner → [[first, last + 1], …], runs of partitions. */
-function spans(owners) {
-  const found = new Map();
-  for (let first = 0, next; first < owners.length; first = next) {
-    for (next = first + 1; next < owners.length && owners[next] === owners[first];) next += 1;
-    if (!found.has(owners[first])) found.set(owners[first], []);
-    found.get(owners[first]).push([first, next]);
-  }
-  return found;
-}
-
-function arcs(runs, partitions, [inner, outer], look, name) {
-  const path = runs.map(([first, last]) => arc(first / partitions, last / partitions, inner, outer)).join("");
-  return s("path", { d: path, class: look }, s("title", {}, name));
-}
-
-/** A piece of a ring between two shares of the turn. A whole turn is drawn as two halves, which SVG can do. */
-function arc(from, to, inner, outer) {
-  if (to - from > 0.5) return arc(from, from + (to - from) / 2, inner, outer) + arc(from + (to - from) / 2, to, inner, outer);
-  const point = (share, radius) => {
-    const angle = 2 * Math.PI * share - Math.PI / 2;
-    return `${(CENTRE + radius * Math.cos(angle)).toFixed(2)} ${(CENTRE + radius * Math.sin(angle)).toFixed(2)}`;
-  };
-  return `M${point(from, outer)}A${outer} ${outer} 0 0 1 ${point(to, outer)}L${point(to, inner)}A${inner} ${inner} 0 0 0 ${point(from, inner)}Z`;
-}
-
-function zones(ring) {
-  const names = [...new Set(ring.members.map((member) => member.zone))].sort();
-  if (names.length < 2) return [];
-  const zoneOf = new Map(ring.members.map((member) => [member.number, member.zone]));
-  const runs = spans(ring.owners.map((owner) => zoneOf.get(owner)));
-  return names.map((zone, index) => arcs(runs.get(zone) || [], ring.partitions, ZONES, `fill${COLOURS - 1 - (index % COLOURS)}`, `zone ${zone || "–"}`));
-}
-
-/** `waiting`: texts such as "0-3 7". */
-function marks(waiting, partitions) {
-  const runs = waiting.flatMap((text) => text.split(" ")).filter(Boolean).map((range) => {
-    const [first, last] = range.split("-").map(Number);
-    return [first, (last === undefined ? first : last) + 1];
+export function showPlace(id, place) {
+  places.set(id, place);
+  if (!ring) return;
+  const all = sum(members.map((member) => member.tokens));
+  let from = 0;
+  const parts = members.map((member, index) => {
+    const share = member.tokens / all;
+    from += share;
+    return part(member, index, from - share, from, place);
   });
-  return runs.length ? [arcs(runs, partitions, MARKS, "moving", "partitions that still have to come")] : [];
+  const label = place ? `Partition ${place.partition} is on ${place.preference_list.join(", ")}` : `Ring of ${ring.partitions} partitions`;
+  const first = place?.partition ?? 0;
+  show(
+    byId(id),
+    s(
+      "svg", { viewBox: "0 0 340 340", role: "img", "aria-label": label }, parts,
+      s("text", { x: CENTRE, y: CENTRE - 8, class: "large" }, number(place ? place.partition : ring.partitions)),
+      s("text", { x: CENTRE, y: CENTRE + 15, class: "small" }, place ? "its partition" : "partitions"),
+    ),
+    [ring.owners, ...Object.values(ring.further ?? {})].map((owners) => strip(owners, first, Boolean(place))),
+    h("p", { class: "note" }, `Owners of the partitions from ${number(first)} on`),
+  );
+}
+
+function point(turn, radius) {
+  const angle = 2 * Math.PI * turn - Math.PI / 2;
+  return [CENTRE + radius * Math.cos(angle), CENTRE + radius * Math.sin(angle)].map((value) => Number(value.toFixed(2)));
+}
+
+function part(member, index, from, to, place) {
+  const rank = (place?.preference_list.indexOf(member.name) ?? -1) + 1;
+  const { state } = member.report;
+  const middle = (from + to) / 2;
+  const [[x, y], [rankX, rankY], [hubX, hubY]] = [LABEL, INNER - 17, 44].map((radius) => point(middle, radius));
+  const share = `${Math.round((100 * member.tokens) / ring.partitions)} %`;
+  const name = member.name.length > 10 ? `${member.name.slice(0, 4)}…${member.name.slice(-5)}` : member.name;
+  return s(
+    "g", { class: `hue${index % HUES}${state === "up" ? "" : " absent"}${place && !rank ? " aside" : ""}`, data: { node: member.name, rank } },
+    s("title", {}, `${member.name}: ${state}, owns ${share}${member.region ? ` in ${member.region}` : ""}`),
+    to > from && s("path", { class: "arc", d: arc(from, to) }),
+    (members.length <= LABELS_MAX || rank > 0) && [s("text", { x, y: y - 7 }, name), s("text", { x, y: y + 8, class: "small" }, state === "up" ? share : "down")],
+    rank > 0 && [
+      s("line", { class: "spoke", x1: hubX, y1: hubY, x2: point(middle, INNER)[0], y2: point(middle, INNER)[1] }),
+      s("circle", { class: "rank", cx: rankX, cy: rankY, r: 11 }), s("text", { x: rankX, y: rankY }, rank),
+    ],
+  );
+}
+
+function arc(from, to) {
+  const gap = Math.min(0.004, (to - from) / 4);
+  const [begin, end] = [from + gap, to - gap];
+  const large = end - begin > 0.5 ? 1 : 0;
+  return `M${point(begin, OUTER)}A${OUTER} ${OUTER} 0 ${large} 1 ${point(end, OUTER)}L${point(end, INNER)}A${INNER} ${INNER} 0 ${large} 0 ${point(begin, INNER)}Z`;
+}
+
+function strip(owners, first, marked) {
+  return h("ol", { class: "strip" }, Array.from({ length: Math.min(STRIP, owners.length) }, (_, step) => {
+    const partition = (first + step) % owners.length;
+    const index = members.findIndex((member) => member.number === owners[partition]);
+    return h("li", { class: `hue${index % HUES}`, title: `partition ${partition}`, "aria-current": marked && !step && "true" }, members[index]?.name);
+  }));
 }

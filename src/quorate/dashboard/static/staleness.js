@@ -6,7 +6,7 @@ import { byId, h, number, show, table } from "./dom.js";
 
 const EVERY_MS = 10000;
 const SHOWN_MS = [0, 1, 10, 100];
-const COLUMNS = ["r", "w", ...SHOWN_MS.map((ms) => (ms ? `${ms} ms after` : "at once")), "99.9 % within", "gets wait", "puts wait"];
+const COLUMNS = ["r", "w", ...SHOWN_MS.map((ms) => (ms ? `${ms} ms after` : "immediately")), "99.9 % within", "gets wait", "puts wait"];
 const SURE = "Every read sees every acknowledged write (r + w > n), unless a fallback replaces a replica.";
 let due = 0;
 let asking = false;
@@ -44,7 +44,7 @@ function draw(found) {
 
 function summary(found, cell) {
   if (!cell) return `there are only ${found.replicas} replicas.`;
-  return `${shareAt(found, cell, 0)} of reads see a write at once after its acknowledgement, ${shareAt(found, cell, 1)} after 1 ms, ${shareAt(found, cell, 10)} after 10 ms.`;
+  return `${shareAt(found, cell, 0)} of reads see a write immediately after its acknowledgement, ${shareAt(found, cell, 1)} after 1 ms, ${shareAt(found, cell, 10)} after 10 ms.`;
 }
 
 function row(found, cell) {

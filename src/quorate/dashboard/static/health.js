@@ -1,0 +1,91 @@
+// The summary at the top of the overview: is the data safe, and what should the operator do?
+
+import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
+
+const DISK_LOW = 0.1;
+const REGION_LATE_S = 30;
+let drawn = "";
+
+const names = (members) => members.map((member) => member.name).join(", ");
+
+/** `{level, title, text, findings}` from /v1/cluster, /v1/cluster/transfers and /v1/buckets. */
+export function judge(cluster, transfers, { defaults, buckets }) {
+  const { members } = cluster;
+  const down = members.filter((member) => member.report.state !== "up");
+  const findings = [...ofNodes(cluster, down), ...ofCluster(cluster, transfers)];
+  const all = [{ bucket: null, properties: defaults }, ...buckets];
+  // Replicas are on different hosts where there are enough, so the workers of one host count once.
+  const hosts = (some) => new Set(some.map((member) => member.host || member.name)).size;
+  const failures = ({ n }) => (hosts(members) >= n ? hosts(down) : down.length);
+  const short = all.filter(({ properties }) => failures(properties) >= Math.min(properties.w, properties.n - Math.max(properties.r, properties.w) + 1));
+  const state = `${down.length} of ${counted(members.length, "node")} ${down.length === 1 ? "is" : "are"} down`;
+  if (down.length && short.length) {
+    const which = short.map(({ bucket }) => (bucket === null ? "buckets with the defaults" : bucket.base64 ?? bucket)).join(", ");
+    return { level: "error", title: `Data may be out of reach: ${state}`, text: `Requests can fail, or miss recent writes, in: ${which}. Bring the nodes back.`, findings };
+  }
+  if (findings.some((one) => one.level === "error")) return { level: "error", title: "The cluster needs you now", text: "", findings };
+  if (down.length) return { level: "warning", title: `Your data is available, but ${state}`, text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.", findings };
+  if (findings.some((one) => one.level === "warning")) return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
+  const text = `${members.length === 1 ? "The node is" : `All ${members.length} nodes are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
+  if (defaults.n === 1) return { level: "warning", title: "Your data has only one copy", text: `${text} Add nodes, or back up regularly.`, findings };
+  return { level: "good", title: "Your data is safe", text: findings.length ? text : `${text} There is nothing to do.`, findings };
+}
+
+function ofNodes(cluster, down) {
+  const found = [];
+  const add = (level, text, advice = "") => found.push({ level, text, advice });
+  const opinions = cluster.members.find((member) => member.name === cluster.seen_by)?.report.peers ?? {};
+  const gone = down.filter((member) => member.report.state === "unreachable");
+  if (gone.length) add("warning", `${names(gone)} cannot be reached.`, "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.");
+  for (const { name, report } of cluster.members) {
+    const opinion = opinions[name];
+    if (report.reason && report.state !== "unreachable") add(report.state === "fenced" ? "error" : "warning", `${name} is ${report.state}: ${report.reason}.`, "Read its log.");
+    if (report.state === "up" && opinion && opinion.state !== "up") add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
+    if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
+    if (report.disk_free_fraction < DISK_LOW) add("warning", `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`, "Free some space, run `quorate compact`, or add a node.");
+    const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
+    if (report.partitions_being_filled) add("info", `${name} is being filled: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
+    const apart = cluster.members.filter((other) => other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false);
+    if (apart.length) add("warning", `${name} is not connected to ${names(apart)}.`, "Check the network between them.");
+  }
+  return found;
+}
+
+function ofCluster(cluster, transfers) {
+  const found = [];
+  const add = (level, text, advice = "") => found.push({ level, text, advice });
+  const reports = cluster.members.map((member) => member.report);
+  if (cluster.awaited) add("warning", `${cluster.awaited.members.join(", ")} has been away for long.`, `If it will not come back, ${cluster.awaited.remedy}`);
+  for (const { bucket, text, remedy, refused } of cluster.warnings ?? []) {
+    const what = refused ? "Reads and writes are refused in" : "Losing one host can lose acknowledged writes of";
+    add(refused ? "error" : "warning", `${what} ${bucket ?? "buckets with the defaults"}: ${text}.`, remedy);
+  }
+  for (const text of transfers.blocked ?? []) add("warning", `The change in progress is blocked: ${text}`);
+  if (transfers.plan) add("info", "A change of members or buckets is in progress.", "The Cluster view shows how far it is.");
+  const hints = sum(reports.flatMap((report) => Object.values(report.hints?.homes ?? {}).map((one) => one.hints)));
+  if (hints) add("info", `${counted(hints, "hint")} to deliver.`);
+  const awaited = [...new Set(reports.flatMap((report) => report.sweep?.waits_for ?? []))];
+  if (awaited.length) add("info", `Deleted and expired data keeps its space until ${awaited.join(", ")} can be reached.`);
+  for (const { region, behind } of cluster.regions ?? []) {
+    for (const [other, lag] of Object.entries(behind)) {
+      if (lag.hints && lag.hints_s >= REGION_LATE_S) add("warning", `${region} is ${duration(lag.hints_s)} behind ${other}.`, "Check the link between the regions.");
+    }
+  }
+  if (cluster.secret_rotating) add("info", "The old cluster secret is still valid.", "To finish its change, run `quorate secret rotate`.");
+  if (reports.every((report) => report.feature_level_max > cluster.feature_level)) add("info", "All nodes support a newer feature level.", "To finish the upgrade, run `quorate level raise`.");
+  return found;
+}
+
+function draw(summary) {
+  if (drawn === JSON.stringify(summary)) return;
+  drawn = JSON.stringify(summary);
+  byId("health").dataset.level = summary.level;
+  for (const [id, text] of [["health-title", summary.title], ["health-text", summary.text]]) {
+    if (byId(id).textContent !== text) byId(id).textContent = text; // A screen reader would repeat it.
+  }
+  show(byId("health-findings"), summary.findings.map(({ level, text, advice }) => h("li", { class: "state", data: { level } }, prose(text), " ", h("span", { class: "advice" }, prose(advice)))));
+}
+
+export const drawHealth = (cluster, transfers, buckets) => draw(judge(cluster, transfers, buckets));
+
+export const drawUnknownHealth = (title, text) => draw({ level: "unknown", title, text, findings: [] });

@@ -1,0 +1,35 @@
+// Names and values are bytes. The API sends them as text where they are UTF-8, and as `{base64}` otherwise.
+
+const encoder = new TextEncoder();
+
+export const bytesOf = (name) => (typeof name === "string" ? encoder.encode(name) : Uint8Array.from(atob(name.base64), (letter) => letter.charCodeAt(0)));
+
+export function nameOf(bytes) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return { base64: btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join("")) };
+  }
+}
+
+const hex = (byte) => byte.toString(16).padStart(2, "0");
+
+/** For people: control characters and bytes that are not text appear as escapes. */
+export function shown(name) {
+  if (typeof name !== "string") return Array.from(bytesOf(name), (byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${hex(byte)}`)).join("");
+  return name.replace(/[\x00-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g, (letter) => (letter < "\x80" ? "\\x" : "\\u") + hex(letter.charCodeAt(0)));
+}
+
+/** For URLs. */
+export const escaped = (name) => Array.from(bytesOf(name), (byte) => (/[\w~.-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${hex(byte)}`)).join("");
+
+export const unescaped = (text) => nameOf(Uint8Array.from(text.match(/%[0-9a-f]{2}|./gi) ?? [], (piece) => (piece.length === 3 ? parseInt(piece.slice(1), 16) : piece.charCodeAt(0))));
+
+export const same = (one, other) => one !== undefined && other !== undefined && escaped(one) === escaped(other);
+
+/** The address of a bucket, or of one of its keys, in the browser. */
+export const linkTo = (bucket, key) => `#data/${escaped(bucket)}${key === undefined ? "" : `/${escaped(key)}`}`;
+
+/** The items of a DynamoDB table are the keys of such a bucket. */
+export const TABLE_PREFIX = "dynamodb.";
+export const isTable = (bucket) => typeof bucket === "string" && bucket.startsWith(TABLE_PREFIX);

@@ -1,0 +1,226 @@
+"""The console in a real browser, on a real cluster: what a person sees and does."""
+
+from __future__ import annotations
+
+import http.client
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+import redis
+from selenium import webdriver
+from selenium.webdriver.common.action_chains import ActionChains
+from selenium.webdriver.common.keys import Keys
+
+from tests.browser.browser import DEADLINE_S, Page, browser
+from tests.conftest import Cluster, clusters, free_base_port
+from tests.integration.test_up import Up
+from tests.settled import eventually
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("chromium", "chromedriver")]
+
+MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>"
+HOUR_S = 3_600
+BUSY = ("status of 503", "status of 504")
+"""On a busy machine a poll may fail. The page repeats it."""
+
+
+@pytest.fixture(scope="module")
+def driver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
+    with browser(tmp_path_factory.mktemp("chromium")) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """One node: no request can time out while it waits for another process."""
+    with contextmanager(clusters)(tmp_path_factory.mktemp("console")) as make:
+        cluster = make(nodes=1)
+        assert cluster.cli("bucket", "set", "ordered", "conflicts=none").returncode == 0
+        yield cluster
+
+
+@pytest.fixture
+def client(node: Cluster) -> Iterator[Any]:
+    with redis.Redis(port=int(node.address().rpartition(":")[2]), socket_timeout=DEADLINE_S) as found:
+        yield found
+
+
+@pytest.fixture
+def page(driver: webdriver.Chrome, node: Cluster) -> Page:
+    found = Page(driver, f"http://{node.members[0].http_address}")
+    found.resize(1500, 1000)
+    return found
+
+
+def ask(node: Cluster, method: str, key: str, value: bytes | None = None, **headers: str) -> tuple[bytes, str | None]:
+    """The body and the content type of the response for a key of the bucket `carts`."""
+    connection = http.client.HTTPConnection(node.members[0].http_address, timeout=DEADLINE_S)
+    path = f"/v1/buckets/carts/keys/{quote(key, safe='')}"
+    connection.request(method, path, value, {name.replace("_", "-"): text for name, text in headers.items()})
+    response = connection.getresponse()
+    found = response.read(), response.getheader("Content-Type")
+    connection.close()
+    assert response.status in (200, 204), found
+    return found
+
+
+def test_a_string_keeps_its_lifetime_and_content_type(page: Page, node: Cluster, client: Any) -> None:
+    ask(node, "PUT", "alice", b'{"milk": 1}', Content_Type="application/json")
+    client.expire("carts:alice", HOUR_S)
+    expiry = client.pexpiretime("carts:alice")
+    page.open_key("carts", "alice")
+    page.fill("value", '{"milk": 2}')
+    page.edit("save")
+    assert ask(node, "GET", "alice") == (b'{"milk": 2}', "application/json")
+    assert client.pexpiretime("carts:alice") == expiry
+    page.edit("ttl-remove")
+    assert client.ttl("carts:alice") == -1
+    page.check_conduct(BUSY)
+
+
+def test_each_collection_is_edited_and_keeps_its_lifetime(page: Page, client: Any) -> None:
+    client.hset("ordered:hash", mapping={"a": "1", "b": "2"})
+    client.sadd("ordered:set", "a", "b")
+    client.zadd("ordered:scores", {"a": 1, "b": 2})
+    client.rpush("ordered:list", "a", "b")
+    client.xadd("ordered:stream", {"a": "1"})
+    client.xadd("ordered:stream", {"b": "2"})
+    client.pfadd("ordered:visitors", "a")
+    for key in ("hash", "set", "scores", "list", "stream", "visitors"):
+        client.expire(f"ordered:{key}", HOUR_S)
+        expiry = client.pexpiretime(f"ordered:{key}")
+        page.open_key("ordered", key)
+        if key in ("hash", "scores", "list"):
+            page.fill("member-value-1", "7")
+            page.edit("member-save-1")
+        for field, text in (("add-name", "c"), ("add-value", "3")):
+            if page.all(f"#{field}"):
+                page.fill(field, text)
+        page.edit("add")
+        if key != "visitors":
+            page.edit("member-remove-0", "confirm-yes")
+        assert client.pexpiretime(f"ordered:{key}") == expiry, key
+        page.check_conduct(BUSY)
+    assert client.hgetall("ordered:hash") == {b"b": b"7", b"c": b"3"}
+    assert client.smembers("ordered:set") == {b"b", b"c"}
+    assert (client.zscore("ordered:scores", "b"), client.zrange("ordered:scores", 0, -1)) == (7, [b"c", b"b"])
+    assert client.lrange("ordered:list", 0, -1) == [b"7", b"3"]
+    assert [fields for _, fields in client.xrange("ordered:stream")] == [{b"b": b"2"}, {b"c": b"3"}]
+    assert client.pfcount("ordered:visitors") == 2
+
+
+def test_siblings_are_merged_and_a_delete_is_confirmed(page: Page, node: Cluster, client: Any) -> None:
+    for value in (b"milk", b"eggs"):
+        ask(node, "PUT", "dana", value, Content_Type="text/plain", Quorate_Context="")
+    page.open_key("carts", "dana")
+    assert page.texts("#siblings pre") == ["milk", "eggs"]
+    page.fill("value", "milk and eggs")
+    page.edit("save")
+    page.click("entry-delete")
+    page.click("confirm-no")
+    assert ask(node, "GET", "dana") == (b"milk and eggs", "text/plain")
+    page.edit("entry-delete", "confirm-yes")
+    assert not client.exists("carts:dana")
+
+
+@pytest.mark.parametrize("value", [b"\xff\x00\xfe", b"one\r\ntwo\r\n", b"one\rtwo\n"])
+def test_a_sibling_is_kept_byte_for_byte(page: Page, node: Cluster, value: bytes) -> None:
+    for one in (value, b"text"):
+        ask(node, "PUT", value.hex(), one, Quorate_Context="")
+    page.open_key("carts", value.hex())
+    page.edit("choose-0", "save")
+    assert ask(node, "GET", value.hex())[0] == value
+
+
+def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Page, client: Any) -> None:
+    client.config_set("slowlog-log-slower-than", 0)
+    client.set(f"<b>:{MARKUP}", MARKUP * 2_000)
+    client.config_set("slowlog-log-slower-than", -1)
+    page.open_key("<b>", MARKUP)
+    assert page.text("entry-key") == MARKUP
+    page.until(lambda: MARKUP in page.text("keys"), "the key is listed")
+    page.show("activity")
+    page.until(lambda: client.get(f"<b>:{MARKUP}") and MARKUP in page.text("hot-keys"), "it is hot")
+    page.until(lambda: MARKUP in page.text("large-keys"), "it is large")
+    assert page.driver.title == "Quorate"
+    assert page.all("main img, main b, main script") == []
+    assert page.all("#slow-commands tbody th")
+    page.check_conduct(BUSY)
+
+
+def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
+    page.open("buckets")
+    page.fill("bucket-name", "sessions")
+    page.click("bucket-load")
+    page.fill("bucket-field-ttl", "3600")
+    page.click("bucket-save")
+    page.until(lambda: "Changed" in page.text("bucket-result"), "it is changed")
+    assert b"ttl=3600" in node.cli("bucket", "show", "sessions").stdout
+
+
+@pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])
+def test_every_view_takes_the_width_of_the_window(page: Page, client: Any, width: int, scheme: str) -> None:
+    client.hset("carts:" + "long" * 50, "field", "value" * 100)
+    page.resize(width, 800, scheme)
+    page.open_key("carts", "long" * 50)
+    fits = """const { scrollWidth, clientWidth } = document.documentElement;
+        const view = document.querySelector("section:not([hidden])");
+        return scrollWidth === clientWidth && view.clientWidth > clientWidth - 60"""
+    page.until(lambda: page.driver.execute_script(fits), "the key fits")
+    for view in ("overview", "activity", "buckets", "cluster"):
+        page.show(view)
+        page.until(lambda: page.driver.execute_script(fits), f"{view} fits")
+
+
+def test_one_key_among_100_000_is_found_with_the_keyboard(page: Page, client: Any) -> None:
+    def load(begin: int) -> bool:
+        try:
+            return bool(client.mset({f"users:user{number:06}": number for number in range(begin, begin + 1_000)}))
+        except redis.ResponseError:  # A busy node may shed load.
+            return False
+
+    for begin in range(0, 100_000, 1_000):
+        eventually("the keys are stored", lambda begin=begin: load(begin))
+    page.open("data/users")
+    page.until(lambda: len(page.all("#keys a")) >= 50, "the first page is listed")
+    ActionChains(page.driver).send_keys("/", "user073512", Keys.ENTER).perform()
+    page.until(lambda: page.texts("#keys a") == ["user073512"], "it is the only key found")
+    ActionChains(page.driver).send_keys(Keys.TAB, Keys.TAB, Keys.ENTER).perform()
+    page.until(lambda: page.text("entry-key") == "user073512", "it is shown")
+    assert page["value"].get_attribute("value") == "73512"
+    page.check_conduct(BUSY)
+
+
+def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp_path: Path) -> None:
+    up = Up(tmp_path / "data", free_base_port(), "--nodes", "3")
+    try:
+        port = int(up.wait_for("ready")["nodes"]["n1"].rpartition(":")[2])
+        page = Page(driver, f"http://127.0.0.1:{port + 100}")
+        page.resize(1500, 1000)
+        page.open()
+        page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are up")
+        page.fill("locate-bucket", "carts")
+        page.fill("locate-key", "alice")
+        page.click("locate-go")
+        page.until(lambda: len(page.all("#ring .rank")) == 3, "the ring shows the replicas")
+        page.click("local-n3-kill")
+        page.until(lambda: "1 of 3 nodes is down" in page.text("health-title"), "the summary says so")
+        page.until(lambda: "n3 cannot be reached" in page.text("health-findings"), "it names the node")
+        page.click("local-n2-kill")
+        page.until(lambda: page.attribute("health", "data-level") == "error", "no quorum is left")
+        for name in ("n2", "n3"):
+            page.click(f"local-{name}-start")
+            page.until(lambda name=name: page.attribute(f"local-{name}", "data-state") == "running", "it runs")
+        page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are back")
+        page.until(lambda: "down" not in page.text("health-title"), "the summary says so")
+        page.until(lambda: page.attribute("charts", "data-points") not in ("", "0"), "the charts have a history")
+        page.show("cluster")
+        page.until(lambda: len(page.all("#members tbody tr")) == 3, "the members are listed")
+        page.check_conduct(BUSY)
+    finally:
+        up.end()
+    page.until(lambda: page.attribute("connection", "data-state") == "lost", "the page notices that its node is gone")
