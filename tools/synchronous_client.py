@@ -23,7 +23,7 @@ CLIENT: Final = Path(__file__).parents[1] / "src" / "quorate" / "client"
 RULES: Final = (
     (r"\(await ([\w.]+\(\))\)\.", r"\1."),
     (r"\b(?:await|async) ", ""),
-    (r"\b__a(enter|exit)__", r"__\1__"),
+    (r"\b__a(enter|exit|iter)__", r"__\1__"),
     (r"\bCoroutine\[Any, Any, (\w+(?:\[[^]]*\])?)\]", r"\1"),
     (r"\bAsyncIterator\b", "Iterator"),
     (r"\bAsyncCalls\b", "SyncCalls"),
@@ -135,6 +135,7 @@ MODULES: Final = {
         added={"Map": MAP_OPERATORS, "Set": SET_OPERATORS, "SortedSet": SORTED_SET_OPERATORS},
     ),
     "synchronous_transactions.py": Differences("Transactions of the synchronous client."),
+    "synchronous_feeds.py": Differences("Change feeds of the synchronous client."),
     "synchronous_indexes.py": Differences("Secondary indexes of the synchronous client."),
     "synchronous_locks.py": Differences(
         "Locks of the synchronous client. `policy.leases` has the protocol.",

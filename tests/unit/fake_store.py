@@ -145,6 +145,12 @@ class FakeIndexes:
     def entries(self, request: object, reply: Callable[[Any], None]) -> None:
         reply(Failure("caller", "this needs feature level 2: run `quorate level raise`"))
 
+    def feeds(self) -> list[bytes]:
+        return []
+
+    def feed_lists(self, request: object, reply: Callable[[Any], None]) -> None:
+        self.entries(request, reply)
+
     def change(self, change: object, reply: Callable[[Any], None]) -> None:
         self.entries(change, reply)
 

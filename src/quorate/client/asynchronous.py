@@ -13,6 +13,7 @@ from time import monotonic
 from typing import Any, TypeVar, overload
 
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
+from quorate.client.asynchronous_feeds import Changes, set_feed
 from quorate.client.asynchronous_indexes import Index, ask_indexes
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
@@ -340,6 +341,18 @@ class Bucket:
     async def indexes(self) -> list[dict[str, Any]]:
         """The `Index.status` of each of the bucket's indexes."""
         return await ask_indexes(self._calls, "LIST", self._name)
+
+    async def feed(self, on: bool = True) -> None:
+        """Turn the bucket's change feed on or off. Safe to repeat. Returns when `changes` can be called."""
+        await set_feed(self._calls, self._name, on)
+
+    def changes(self, cursor: str | None = None, follow: bool = False) -> Changes:
+        """Iterate over the keys that have changed since `cursor`, each with its present state, at least once.
+
+        Without a cursor, all keys come first; with "now", none do. The iteration ends when it has caught up, unless it
+        is to `follow` the feed. Continue later from its `cursor` attribute. Raises `CallerError` if that is too old.
+        """
+        return Changes(self._calls, self._name, self._codec, cursor or "", follow)
 
     def counter(self, key: Key) -> Counter:
         """The number under a key. Concurrent increments all count."""

@@ -15,6 +15,7 @@ from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.synchronous_collections import Counter, Lifetime, Map, Set, SortedSet
+from quorate.client.synchronous_feeds import Changes, set_feed
 from quorate.client.synchronous_indexes import Index, ask_indexes
 from quorate.client.synchronous_locks import Lock
 from quorate.client.synchronous_transactions import Function, run_transaction
@@ -333,6 +334,18 @@ class Bucket:
     def indexes(self) -> list[dict[str, Any]]:
         """The `Index.status` of each of the bucket's indexes."""
         return ask_indexes(self._calls, "LIST", self._name)
+
+    def feed(self, on: bool = True) -> None:
+        """Turn the bucket's change feed on or off. Safe to repeat. Returns when `changes` can be called."""
+        set_feed(self._calls, self._name, on)
+
+    def changes(self, cursor: str | None = None, follow: bool = False) -> Changes:
+        """Iterate over the keys that have changed since `cursor`, each with its present state, at least once.
+
+        Without a cursor, all keys come first; with "now", none do. The iteration ends when it has caught up, unless it
+        is to `follow` the feed. Continue later from its `cursor` attribute. Raises `CallerError` if that is too old.
+        """
+        return Changes(self._calls, self._name, self._codec, cursor or "", follow)
 
     def counter(self, key: Key) -> Counter:
         """The number under a key. Concurrent increments all count."""

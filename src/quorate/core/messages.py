@@ -21,6 +21,7 @@ from msgspec import Meta
 
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.core.indexes.declarations import INDEXES_MAX
+from quorate.core.indexes.feeds import FeedEntry, Position
 from quorate.core.indexes.queries import Entry, Place, Span
 from quorate.core.limits import (
     COLLECT_ENTRIES_MAX,
@@ -696,6 +697,26 @@ class IndexProgressReply(_Message, frozen=True, tag=133):
     """An index's id → how many partitions the sender has indexed."""
 
 
+class FeedAsk(_Message, frozen=True, tag=134):
+    """List the entries of a change feed after a position. From feature level 2."""
+
+    id: Count
+    bucket: Bucket
+    feed: Hash
+    after: Position
+    limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
+    """0: only where the list ends."""
+
+
+class FeedReply(_Reply, frozen=True, tag=135):
+    partitions: Partitions = []
+    """Those of which the sender has listed every change."""
+    entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    end: Position = Position()
+    more: bool = False
+    building: bool = False
+
+
 Message = (
     Write
     | PartialWrite
@@ -748,6 +769,8 @@ Message = (
     | ActivityReply
     | CountAsk
     | CountReply
+    | FeedAsk
+    | FeedReply
     | IndexAsk
     | IndexReply
     | IndexProgressAsk

@@ -31,6 +31,7 @@ from quorate.core.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.indexes.declarations import Index, IndexChange
+from quorate.core.indexes.feeds import FeedList, FeedRequest
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.core.key_counts import CountRequest
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
@@ -570,12 +571,20 @@ class ClusterAdmin(Protocol):
 
 
 class Indexes(Protocol):
-    """Secondary indexes. `data.indexes` builds queries on this."""
+    """Secondary indexes and change feeds. `data.indexes` and `data.feeds` read them through this."""
 
     def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         """A page of the replicas' entries. Fails with `unavailable` while the index is being built."""
+        ...
+
+    def feeds(self) -> list[bytes]:
+        """The buckets that have a change feed."""
+        ...
+
+    def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
+        """By member, its entries after the cursor. Fails with `caller` if the cursor is too old."""
         ...
 
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:

@@ -38,7 +38,7 @@ class Query(NamedTuple):
     """The keys whose field equals `value`, or is in start ≤ field < stop. None: no such condition."""
 
     bucket: bytes
-    index: str
+    name: str
     value: bytes | None = None
     start: bytes | None = None
     stop: bytes | None = None
@@ -62,7 +62,7 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     require(session.account, Need.READ, bucket)
     if not node.serves:
         raise Failed(Failure("unavailable", "this node does not know the cluster's indexes yet"))
-    index = named(node.indexes.declared(bucket), request.index)
+    index = named(node.indexes.declared(bucket), request.name)
     span = _span_of(index, request)
     tag = xxh3_64_digest(repr((index.id, node.bucket_generation(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
@@ -127,7 +127,7 @@ async def hits(
                 raise Failed(listed)
             taken = await page.take(listed.entries)
             rest = listed.rest if taken == len(listed.entries) else rest.after(b"".join(listed.entries[taken - 1]))
-            if page.is_full or clock.monotonic_ms() >= ends_ms or not session.connected:
+            if page.is_full() or clock.monotonic_ms() >= ends_ms or not session.connected:
                 break
             await session.pause()
     finally:
@@ -151,21 +151,20 @@ class _Page:
         self.size_bytes = 0
         self.misses = 0
 
-    @property
     def is_full(self) -> bool:
         return len(self.keys) >= self.limit or self.size_bytes >= RANGE_BYTES_MAX
 
     async def take(self, entries: Sequence[Entry]) -> int:
         """Check entries until the page is full. Returns how many."""
         taken = 0
-        while taken < len(entries) and not self.is_full:
+        while taken < len(entries) and not self.is_full():
             together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else _FIRST_READS
             count = min(together, LISTED_READS_MAX, max(self.limit - len(self.keys), self.misses))
             batch = entries[taken : taken + count]
             found: dict[Entry, GetResult] = {}
             await for_each(self._session, batch, partial(self._check, found))
             for entry in batch:
-                if self.is_full:
+                if self.is_full():
                     break
                 taken += 1
                 if entry in found:

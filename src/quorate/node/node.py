@@ -149,7 +149,7 @@ class Node:
             self.missed.start()
             self.register_votes.start()
             self.page_collector.start()
-            self.indexes.backfill.start()
+            self.indexes.start()
         except StorageError as error:
             self.on_disk_failed(error)
         self.ring_service.start()
@@ -173,7 +173,7 @@ class Node:
         self.ring_service.conversion.stop()
         self.missed.stop()
         self.dropped_buckets.stop()
-        self.indexes.backfill.stop()
+        self.indexes.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
         self.storage.trees.save()

@@ -13,9 +13,9 @@ from hiredis import ReplyError
 from quorate.core.buckets import BucketProperties
 from quorate.core.keyspace import stored_bucket
 from quorate.core.ports import Space
-from quorate.core.store import MembershipChange, PutRequest
+from quorate.core.store import GetResult, MembershipChange, PutRequest
 from quorate.core.transactions import APPLY, COMMIT
-from quorate.node.indexes.entries import ROWS, STATES
+from quorate.node.indexes.builds import ROWS, STATES
 from quorate.node.options import NodeOptions
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.membership_cluster import MembershipCluster
@@ -165,6 +165,17 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
     assert query(cluster, "EQ", 2, node=3) == ["k"]
     cluster.kill(2)
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", node=3), ReplyError)
+
+
+def test_a_field_of_a_paged_hash_is_indexed() -> None:
+    cluster = MembershipCluster(4, options=NodeOptions(page_fanout=2))
+    call(cluster, "HSET", "b:k", "n", 1, *range(200))
+    create(cluster)
+    call(cluster, "HINCRBY", "b:k", "n", 2)
+    found = cluster.get(1, b"k")
+    assert isinstance(found, GetResult) and found.collection is not None and found.collection.is_paged
+    for node in cluster.nodes:
+        assert (query(cluster, "EQ", 1, node=node), query(cluster, "EQ", 3, node=node)) == ([], ["k"])
 
 
 def test_a_key_is_listed_under_each_sibling() -> None:

@@ -17,6 +17,8 @@ LONG_FUNCTIONS: frozenset[str] = frozenset()
 """`path::function`."""
 PATIENT_FILES = frozenset(
     {
+        "src/quorate/cli/data/feeds.py",
+        "src/quorate/cli/data/indexes.py",
         "src/quorate/adapters/storage/rocksdb_flush.py",
         "src/quorate/server/directory/data_directory.py",
         "src/quorate/cli/connections/cluster_link.py",
@@ -26,7 +28,7 @@ PATIENT_FILES = frozenset(
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
 on at a change of membership asks again now and then, and one with a time limit until that is reached; closing a store
-polls for the end of its flush, because RocksDB's own wait can hang."""
+polls for the end of its flush, because RocksDB's own wait can hang; commands poll a backfill or a change feed."""
 TOP_LEVEL_TESTS = frozenset({"test_restoring.py"})
 """Scripts that reproduce bugs import its helpers by this path."""
 

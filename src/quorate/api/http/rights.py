@@ -18,6 +18,8 @@ NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("putValue", "deleteValue", "putCell", "deleteCell", "addToCell", "addToValue"), Need.WRITE),
     **dict.fromkeys(("listEntries", "getEntry"), Need.READ),
     "editEntry": Need.WRITE,
+    **dict.fromkeys(("listIndexes", "queryIndex", "getChanges"), Need.READ),
+    **dict.fromkeys(("putIndex", "deleteIndex", "putFeed", "deleteFeed"), Need.ACTION),
     "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
     "listBuckets": Need.NOTHING,  # It lists those that the user may read.
     **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),

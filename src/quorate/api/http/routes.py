@@ -13,7 +13,9 @@ from quorate.api.http import (
     cluster,
     dashboard,
     entries,
+    feeds,
     health,
+    indexes,
     local,
     metrics,
     openapi,
@@ -56,6 +58,7 @@ from quorate.core.documents import (
     TransfersDocument,
     WhereDocument,
 )
+from quorate.core.indexes.queries import IndexesDocument
 from quorate.core.local_control import LocalNodes
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
@@ -217,6 +220,46 @@ ENTRIES = (
     ),
 )  # fmt: skip
 
+_INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
+_FEED_PATH = "/v1/buckets/{bucket}/changes"
+_INDEXES = (Answer(200, "The bucket's indexes and change feed.", IndexesDocument), _UNAVAILABLE, _UNKNOWN)
+
+INDEXES = (
+    Route(
+        "GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
+        indexes.list_indexes, _INDEXES, (p.BUCKET,), group="buckets",
+    ),
+    Route(
+        "PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index,
+        (*_INDEXES, _REFUSED, _TOO_LARGE, _NO_DOCUMENT), (p.BUCKET, indexes.INDEX),
+        Body("The field to index.", indexes.IndexRequest), "buckets",
+    ),
+    Route(
+        "DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, (*_INDEXES, _REFUSED),
+        (p.BUCKET, indexes.INDEX), group="buckets",
+    ),
+    Route(
+        "GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
+        (Answer(200, "A page of keys.", indexes.QueryDocument), _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, indexes.INDEX, *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
+        group="buckets",
+    ),
+    Route(
+        "PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.turn_on, (*_INDEXES, _REFUSED), (p.BUCKET,),
+        group="buckets",
+    ),
+    Route(
+        "DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.turn_off, (*_INDEXES, _REFUSED),
+        (p.BUCKET,), group="buckets",
+    ),
+    Route(
+        "GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
+        (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
+                (feeds.EVENT_STREAM,)), _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.TIMEOUT_MS), group="buckets",
+    ),
+)  # fmt: skip
+
 CLUSTER = (
     _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, ClusterDocument),
     _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, RingDocument),
@@ -309,6 +352,7 @@ ROUTES: tuple[Route, ...] = (
     *CELLS,
     *TRANSACTIONS,
     *BUCKETS,
+    *INDEXES,
     *ENTRIES,
     *CLUSTER,
     *OPERATORS,

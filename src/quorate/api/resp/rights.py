@@ -91,7 +91,8 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.sizes": Need.NOTHING,  # It lists those that the user may read.
     **dict.fromkeys(("kv.drop", "kv.swap"), Need.ACTION),
     "kv.index": lambda arguments: arguments[2] if arguments[1].upper() == b"LIST" else Need.ACTION,
-    "kv.query": lambda arguments: arguments[1],
+    **dict.fromkeys(("kv.query", "kv.changes"), lambda arguments: arguments[1]),
+    "kv.feed": Need.ACTION,
     "kv.transact": _transacting,
     "kv.keys": lambda arguments: arguments[1],
     # Of all buckets, they go by the rights of the user themselves.

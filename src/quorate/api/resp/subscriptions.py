@@ -28,6 +28,7 @@ CHANNEL: Final = 0
 PATTERN: Final = 1
 SHARDED: Final = 2
 """The kinds of subscriptions."""
+_KEYSPACE: Final = b"__key"
 _MESSAGES: Final = (b"message", b"pmessage", b"smessage")
 
 
@@ -104,6 +105,10 @@ class Subscriptions:
         self._globs: dict[bytes, Glob] = {}
         """The patterns."""
         self._held_bytes = 0
+        self.to_keyspace = 0
+        """How many subscriptions are to keyspace notifications."""
+        self.notifying = False
+        """True while `notifications` reads the change feeds for them."""
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
         """Raise `CallerError` unless there is room for subscriptions to all of these."""
@@ -120,6 +125,7 @@ class Subscriptions:
             return
         subscriber.names[kind][name] = None
         self._held_bytes += _held_bytes(name)
+        self.to_keyspace += name.startswith(_KEYSPACE)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         if kind == PATTERN and name not in self._globs:
             self._globs[name] = compile_glob(name)
@@ -129,6 +135,7 @@ class Subscriptions:
             return
         del subscriber.names[kind][name]
         self._held_bytes -= _held_bytes(name)
+        self.to_keyspace -= name.startswith(_KEYSPACE)
         others = self.subscribers[kind][name]
         del others[subscriber]
         if not others:
@@ -142,13 +149,14 @@ class Subscriptions:
             for name in list(names):
                 self.remove(subscriber, kind, name)
 
-    def deliver(self, channel: bytes, message: bytes, sharded: bool) -> int:
-        """Send a message to the subscribers on this node: to how many?"""
+    def deliver(self, channel: bytes, message: bytes, sharded: bool, about: bytes = b"") -> int:
+        """Send a message to the subscribers on this node: to how many? They must be allowed to read the bucket that it
+        is `about`, if there is one."""
         kind = SHARDED if sharded else CHANNEL
-        received = self._push(kind, channel, [channel, message])
+        received = self._push(kind, channel, [channel, message], about)
         if not sharded:
             for pattern in [pattern for pattern, glob in self._globs.items() if matches(glob, channel)]:
-                received += self._push(PATTERN, pattern, [pattern, channel, message])
+                received += self._push(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
     def count(self, channel: bytes, sharded: bool) -> int:
@@ -157,13 +165,14 @@ class Subscriptions:
         patterns = [] if sharded else [pattern for pattern, glob in self._globs.items() if matches(glob, channel)]
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
 
-    def _push(self, kind: int, name: bytes, parts: list[bytes]) -> int:
+    def _push(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
         subscribers = self.subscribers[kind].get(name)
         if subscribers is None:
             return 0
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGES[kind], *parts)])
         pushed = replies.push(encoded)
-        return sum([one.push(pushed if one.connection.resp3 else encoded) for one in list(subscribers)])
+        allowed = [one for one in subscribers if not about or one.connection.account.reads(about)]
+        return sum([one.push(pushed if one.connection.resp3 else encoded) for one in allowed])
 
 
 def publish(server: RespListener, channel: bytes, message: bytes, sharded: bool) -> int:

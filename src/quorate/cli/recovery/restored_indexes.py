@@ -1,4 +1,4 @@
-"""The indexes of a backup: create them in the cluster that it is loaded into. A backup has no index entries."""
+"""The indexes and change feeds of a backup: create them in the cluster that it is loaded into, which builds them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, 
                 continue
             try:
                 with Link(node, password) as link:
-                    link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
+                    if index.is_feed:
+                        link.command("KV.FEED", "ON", target or bucket)
+                    else:
+                        link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
             except CallerError as error:
                 name = (target or bucket).decode(errors="replace")
-                click.echo(f"bucket {name}: index {index.name} was not created: {error}", err=True)
+                click.echo(f"bucket {name}: '{index.name}' was not created: {error}", err=True)

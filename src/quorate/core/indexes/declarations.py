@@ -41,9 +41,13 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
     """Instead of a field: the names and types of attributes of DynamoDB's items (`core.item_keys`)."""
     id: Hash = 0
     """Differs each time that the index is created."""
+    is_feed: bool = False
+    """It lists the keys by their last change instead (`core.indexes.feeds`). Users do not see it as an index."""
 
     def check(self) -> None:
         """Raise `CallerError` unless it can be declared."""
+        if self == FEED:
+            return
         if not _NAME.fullmatch(self.name):
             raise CallerError(f"an index's name has 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' and '-'")
         if not self.attributes and not 1 <= len(self.field) <= NAME_CHARACTERS_MAX:
@@ -54,6 +58,9 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
     def is_like(self, other: Index) -> bool:
         return replace(self, id=other.id) == other
 
+
+FEED: Final = Index("change feed", is_feed=True)
+"""No other index can have this name."""
 
 IndexTable = Annotated[
     dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)
@@ -70,6 +77,14 @@ class IndexChange(msgspec.Struct, frozen=True):
     """Dropping comes first, so one change can replace an index."""
 
 
+def feed_change(bucket: bytes, on: bool) -> IndexChange:
+    return IndexChange(bucket, create=[FEED]) if on else IndexChange(bucket, drop=[FEED.name])
+
+
+def feed_in(indexes: Sequence[Index]) -> Index | None:
+    return next((index for index in indexes if index.is_feed), None)
+
+
 def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, version: int) -> IndexTable:
     """The table of the ring with this `version`. Raises `CallerError`."""
     bucket = change.bucket
@@ -82,7 +97,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
         if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
             raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")
     if len(kept) > INDEXES_MAX:
-        raise CallerError(f"a bucket has at most {INDEXES_MAX} indexes")
+        raise CallerError(f"a bucket has at most {INDEXES_MAX} indexes, including its change feed")
     found = {name: indexes for name, indexes in {**table, bucket: tuple(kept.values())}.items() if indexes}
     if len(found) > INDEXED_BUCKETS_MAX:
         raise CallerError(f"at most {INDEXED_BUCKETS_MAX} buckets can have indexes")
@@ -91,6 +106,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
 
 def named(indexes: Sequence[Index], name: str) -> Index:
     """Raises `CallerError` if there is none."""
+    indexes = [index for index in indexes if not index.is_feed]
     for index in indexes:
         if index.name == name:
             return index

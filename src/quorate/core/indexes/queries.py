@@ -82,3 +82,5 @@ class IndexesDocument(msgspec.Struct, frozen=True):
     indexes: list[IndexDocument]
     missing: list[str]
     """The nodes that did not answer."""
+    feed: Literal["off", "building", "ready"] = "off"
+    """The state of the bucket's change feed."""

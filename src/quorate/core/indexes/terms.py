@@ -23,8 +23,8 @@ from quorate.core.numbers import number_of
 from quorate.core.pages import layout
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.pages.page_set import PageSet
-from quorate.core.record import TOMBSTONE, Record, Sibling, decode_record
-from quorate.core.registers import pending_in
+from quorate.core.record import TOMBSTONE, Record, Sibling
+from quorate.core.record_types import Pending
 from quorate.core.store import got
 
 TEXT_BYTES_MAX: Final = 1_024
@@ -58,12 +58,13 @@ def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> 
     return _of_documents(index, _documents(siblings)) | _of_hash(index, members)
 
 
-def possible_terms(indexes: Sequence[Index], key: bytes, body: bytes, pages: PageSet) -> list[set[bytes]]:
-    """For each index, the terms of a stored record. Raises `PagesMissing`, `msgspec.DecodeError`."""
-    records = [decode_record(body)]
-    pending = pending_in(body)
+def possible_terms(
+    indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
+) -> list[set[bytes]]:
+    """For each index, the terms of a stored record. Raises `PagesMissing`."""
+    records = [stored]
     if pending is not None and pending.intent is not None and pending.intent.write:
-        records.append(if_committed(key, records[0], pending.intent, pages))
+        records.append(if_committed(key, stored, pending.intent, pages))
     documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
     found = [_of_documents(index, documents) for index in indexes]
     for record in records:

@@ -7,7 +7,7 @@ still queued gets its rows with its own batch.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -15,7 +15,8 @@ from quorate.core.errors import StorageError
 from quorate.core.keyspace import bucket_prefixes, prefix_end
 from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.core.ports import Space, WriteOperation
-from quorate.node.indexes.entries import BUILD_BYTES, DONE, ROWS, Build, IndexEntries
+from quorate.node.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
+from quorate.node.indexes.entries import IndexEntries
 from quorate.node.peers.steps import admission, pause, run
 from quorate.node.serving.coordinator import Coordinator
 
@@ -30,13 +31,10 @@ RETRY_MS: Final = 5_000
 class Backfill:
     """Of one node. It runs only while there is work."""
 
-    def __init__(
-        self, coordinator: Coordinator, entries: IndexEntries, on_disk_failed: Callable[[StorageError], None]
-    ) -> None:
+    def __init__(self, coordinator: Coordinator, entries: IndexEntries) -> None:
         self._ports = coordinator.ports
         self._coordinator = coordinator
         self._entries = entries
-        self._on_disk_failed = on_disk_failed
         self._running = self._again = self._stopped = False
         entries.on_work = self.wake
 
@@ -99,7 +97,7 @@ class Backfill:
             if stored is not None:
                 size_bytes += len(stored)
                 batch += self._entries.changes([build], key, stored)
-        self._write([*batch, build.moved_to(position)])
+        self._entries.write([*batch, build.moved_to(position)])
         if position == DONE:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
@@ -121,7 +119,7 @@ class Backfill:
             start = prefix_end(prefix)
             if not any(build.prefix == prefix for build in self._entries.builds.values()):
                 rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
-                self._write([(Space.META, key, None) for key in rows])
+                self._entries.write([(Space.META, key, None) for key in rows])
                 start = rows[-1]
             if not await self._turn(SCAN_CHUNK_RECORDS):
                 return False
@@ -129,10 +127,3 @@ class Backfill:
 
     def _first_row(self, start: bytes) -> bytes:
         return next(iter(self._ports.engine.scan(Space.META, start, prefix_end(ROWS))), (b"", b""))[0]
-
-    def _write(self, batch: list[WriteOperation]) -> None:
-        try:
-            self._ports.engine.write(batch)
-        except StorageError as error:
-            self._on_disk_failed(error)
-            raise

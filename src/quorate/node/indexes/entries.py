@@ -2,14 +2,13 @@
 
 So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing of them.
 
-All rows lie in the META space, which backups and hash trees leave out:
+The rows of a build (`node.indexes.builds`):
 
-    STATES  index id                                 → build, and how far its backfill has come
-    ROWS    build  "e"  stored bucket  term  key     → partition, length of the term
-    ROWS    build  "t"  storage key                  → the key's terms
+    "e"  stored bucket  term  key    → partition, length of the term
+    "t"  storage key                 → the key's terms
 
-The last kind tells which entries a write replaces, even if the old record is damaged. A *build* is one attempt of this
-store at an index. To start again, a node takes a new one, and removes the rows of the old one in the background.
+The second kind tells which entries a write replaces, even if the old record is damaged. A change feed is a build too,
+with other rows (`node.indexes.feed_list`).
 
 Invariant: while a build's state is stored, every write of the bucket updates its rows, or moves its backfill back.
 """
@@ -22,7 +21,6 @@ from struct import Struct
 from typing import Final
 
 import msgspec
-from xxhash import xxh3_64_digest
 
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
@@ -32,6 +30,10 @@ from quorate.core.indexes.terms import possible_terms
 from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
 from quorate.core.limits import MIB
 from quorate.core.ports import Space, Witness, WriteOperation
+from quorate.core.record import Record, decode_record
+from quorate.core.registers import pending_in
+from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
+from quorate.node.indexes.feed_list import Feed
 from quorate.node.ports import Ports
 from quorate.node.storage.documents import opened, sealed
 from quorate.node.storage.storage import Storage
@@ -39,11 +41,6 @@ from quorate.node.view import ClusterView
 
 log = logging.getLogger(__name__)
 
-STATES: Final = b"index state "
-ROWS: Final = b"index rows "
-BUILD_BYTES: Final = 8
-DONE: Final = b"\xff\xff"
-"""As a backfill's position: above all storage keys."""
 LOOKED_AT_MAX: Final = 4_096
 LOOKED_AT_BYTES_MAX: Final = MIB
 """These two bound one listing of entries."""
@@ -51,35 +48,13 @@ _ENTRY: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 
 
-class Build:
-    """One index in this store."""
-
-    def __init__(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
-        self.bucket = bucket
-        self.index = index
-        self.prefix = ROWS + number
-        self.position = position
-        """The records under smaller storage keys are indexed."""
-
-    def partitions_done(self, partitions: int) -> int:
-        return min(partitions, int.from_bytes(self.position[:2], "big"))
-
-    def moved_to(self, position: bytes) -> WriteOperation:
-        self.position = position
-        return Space.META, _state_key(self.index.id), sealed(self.prefix[len(ROWS) :] + position)
-
-    def entries_prefix(self, stored_bucket: bytes) -> bytes:
-        return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
-
-
-def _state_key(number: int) -> bytes:
-    return STATES + number.to_bytes(8, "big")
-
-
 class IndexEntries:
     """Create it before the first record is written. The constructor and all methods may raise `StorageError`."""
 
-    def __init__(self, ports: Ports, view: ClusterView, storage: Storage) -> None:
+    def __init__(
+        self, ports: Ports, view: ClusterView, storage: Storage, on_disk_failed: Callable[[StorageError], None]
+    ) -> None:
+        self._on_disk_failed = on_disk_failed
         self._ports = ports
         self._engine = ports.engine
         self._view = view
@@ -94,7 +69,7 @@ class IndexEntries:
             self._load()
 
     def _load(self) -> None:
-        declared = {_state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
+        declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
         # A store that was rebuilt after damage may lack any row.
         is_whole = self._engine.report.witness != Witness.DISAGREES
         removals: list[WriteOperation] = []
@@ -102,7 +77,7 @@ class IndexEntries:
             state = opened(stored)
             if is_whole and state is not None and key in declared:
                 bucket, index = declared[key]
-                self.builds[index.id] = Build(bucket, index, state[:BUILD_BYTES], state[BUILD_BYTES:])
+                self.builds[index.id] = self._build(bucket, index, state[:BUILD_BYTES], state[BUILD_BYTES:])
             else:
                 removals.append((Space.META, key, None))
         if removals:
@@ -117,21 +92,29 @@ class IndexEntries:
         if self._view.metadata.indexes == self._declared:
             return
         builds = {
-            index.id: self.builds.get(index.id) or Build(bucket, index, self._new_number(index))
+            index.id: self.builds.get(index.id) or self._build(bucket, index, new_number(self._ports, index))
             for bucket, index in self._each_declared()
         }
         if dropped := [number for number in self.builds if number not in builds]:
-            self._engine.write([(Space.META, _state_key(number), None) for number in dropped])
+            self._engine.write([(Space.META, state_key(number), None) for number in dropped])
         self._declared, self.builds, self._of_bucket = self._view.metadata.indexes, builds, {}
         for build in builds.values():
             self._of_bucket.setdefault(build.bucket, []).append(build)
         self._storage.commits.derive = self._derive if builds else None
         self.on_work()
 
-    def _new_number(self, index: Index) -> bytes:
-        """It includes the time, because a machine that starts from a snapshot repeats its random numbers."""
-        drawn = self._ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big")
-        return xxh3_64_digest(drawn, self._ports.clock.wall_ms())
+    def _build(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> Build:
+        if index.is_feed:
+            return Feed(self._ports, bucket, index, number, position)
+        return Build(bucket, index, number, position)
+
+    def write(self, batch: list[WriteOperation]) -> None:
+        """Write rows apart from the commit queue."""
+        try:
+            self._engine.write(batch)
+        except StorageError as error:
+            self._on_disk_failed(error)
+            raise
 
     def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
         """The rows that change with a batch of records. It never raises."""
@@ -150,13 +133,40 @@ class IndexEntries:
 
     def changes(self, builds: Sequence[Build], key: bytes, stored: bytes | None) -> list[WriteOperation]:
         """The writes after which the rows of `key` are those of the `stored` record."""
+        body, batch = self._body(key, stored), list[WriteOperation]()
+        indexes = [build for build in builds if not build.index.is_feed]
+        try:
+            record = None if body is None else decode_record(body)
+        except msgspec.DecodeError:
+            self._ports.count("records_unreadable")
+            record = None
+        try:
+            if indexes:
+                batch += self._of_indexes(indexes, key, record, body or b"")
+            for build in builds:
+                batch += build.changes(key, record) if isinstance(build, Feed) else ()
+        except StorageError:
+            raise
+        except Exception as error:  # A fault here must stop only the index, not the batch that holds the record.
+            raise StorageError(f"its entries cannot be computed: {error!r}") from error
+        return batch
+
+    def _body(self, key: bytes, stored: bytes | None) -> bytes | None:
+        try:
+            return None if stored is None else unpack(key, stored)[2]
+        except DamagedRecord:
+            self._storage.records.on_damaged(key)  # Repair writes it again, and so indexes it.
+            return None
+
+    def _of_indexes(self, builds: list[Build], key: bytes, record: Record | None, body: bytes) -> list[WriteOperation]:
         partition, bucket, name = split_storage_key(key)
-        rows = [build.prefix + b"t" + key for build in builds]
-        found = zip(
-            builds, rows, self._engine.get_many(Space.META, rows), self._terms(builds, key, stored), strict=True
-        )
+        rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
+        possible: list[set[bytes]] = [set() for _ in builds]
+        if record is not None:
+            possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
         batch: list[WriteOperation] = []
-        for build, row, old, terms in found:
+        for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
+            terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
             # After damage to the row, old entries stay behind. Queries discard them.
             before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
             if terms != before:
@@ -166,22 +176,6 @@ class IndexEntries:
                     batch.append((Space.META, prefix + term + name, _ENTRY.pack(partition, len(term))))
                 batch.append((Space.META, row, sealed(msgspec.msgpack.encode(sorted(terms))) if terms else None))
         return batch
-
-    def _terms(self, builds: Sequence[Build], key: bytes, stored: bytes | None) -> list[set[bytes]]:
-        try:
-            if stored is not None:
-                indexes, pages = [build.index for build in builds], self._storage.pages.of(key)
-                found = possible_terms(indexes, key, unpack(key, stored)[2], pages)
-                return [{term for term in terms if len(term) <= TERM_BYTES_MAX} for terms in found]
-        except DamagedRecord:
-            self._storage.records.on_damaged(key)  # Repair writes it again, and so indexes it.
-        except msgspec.DecodeError:
-            self._ports.count("records_unreadable")
-        except StorageError:
-            raise
-        except Exception as error:  # A fault here must stop only the index, not the batch that holds the record.
-            raise StorageError(f"its terms cannot be computed: {error!r}") from error
-        return [set() for _ in builds]
 
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: Span, limit: int

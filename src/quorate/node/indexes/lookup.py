@@ -14,11 +14,11 @@ from typing import Final
 
 from quorate.core.errors import StorageError
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, merged
-from quorate.core.keyspace import split_storage_key
 from quorate.core.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.core.messages import IndexAsk, IndexReply, Message, Status
 from quorate.core.store import Failure
-from quorate.node.indexes.entries import Build, IndexEntries
+from quorate.node.indexes.coverage import complete, uncovered
+from quorate.node.indexes.entries import IndexEntries
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.steps import Wait, pause
 from quorate.node.ring.keeper import RingKeeper
@@ -54,7 +54,8 @@ class Lookup:
             version = self._view.version
             # A silent member may take half of the time. The caller needs the rest to read the keys.
             answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2))
-            failure = self._uncovered(request, answers)
+            wanted, needs_all = self._partitions(request), request.slot is not None
+            failure = uncovered(self._coordinator, request.bucket, wanted, answers, BUILDING, needs_all)
             if failure is None and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 return merged(lists, request.span, request.limit)
@@ -73,9 +74,10 @@ class Lookup:
         view, peers, own = self._view, self._peers, self._ports.number
         bucket, wanted = view.bucket(request.bucket), self._partitions(request)
         asked: dict[int, list[int]] = {}
+        doubtful = {member for member in view.other_numbers if not peers.usable(member)}
         for partition in wanted:
             replicas = bucket.placements[partition].replicas
-            usable = [member for member in replicas if member == own or peers.usable(member)]
+            usable = [member for member in replicas if member not in doubtful] if doubtful else replicas
             for member in usable if len(usable) >= bucket.r else replicas:
                 asked.setdefault(member, []).append(partition)
         stored = view.bucket_generations.live(request.bucket)
@@ -97,19 +99,6 @@ class Lookup:
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         return Wait(start)
 
-    def _uncovered(self, request: EntriesRequest, answers: Answers) -> Failure | None:
-        """The failure if too few replicas of a partition have listed it."""
-        bucket = self._view.bucket(request.bucket)
-        listed = {member: set(answer.partitions) for member, answer in answers.items()}
-        for partition in self._partitions(request):
-            replicas = bucket.placements[partition].replicas
-            missing = [member for member in replicas if partition not in listed.get(member, ())]
-            if missing and (request.slot is not None or len(replicas) - len(missing) < bucket.r):
-                is_building = any(member in answers and answers[member].building for member in missing)
-                text = BUILDING if is_building else f"too few replicas of partition {partition} can answer the query"
-                return self._peers.failure("unavailable", text, [] if is_building else missing)
-        return None
-
     def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
@@ -124,23 +113,9 @@ class Lookup:
             return IndexReply(question.id, Status.NOT_READY)
         try:
             self._coordinator.storage.commits.flush()  # It may move the backfill back.
-            partitions = self._complete(build, question)
+            partitions = complete(self._coordinator, self._replica, build, question.bucket, question.partitions)
             entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
         except StorageError:
             return IndexReply(question.id, Status.FENCED)
         is_building = build.partitions_done(count) < count
         return IndexReply(question.id, Status.OK, partitions, entries, upto if partitions else b"", is_building)
-
-    def _complete(self, build: Build, question: IndexAsk) -> list[int]:
-        """Those of the partitions for which this replica has all records, and has indexed them."""
-        bucket, filling = self._view.bucket(question.bucket), self._coordinator.filling
-        done = build.partitions_done(self._view.ring.partitions)
-        damaged = {split_storage_key(key)[:2] for key in self._coordinator.storage.trees.damaged_keys()}
-        return [
-            partition
-            for partition in question.partitions
-            if partition < done
-            and not filling.may_lack_keys(partition, bucket.scheme)
-            and not self._replica.abstains(partition, question.bucket)
-            and not ((partition, question.bucket) in damaged and bucket.placements[partition].others)
-        ]

@@ -8,13 +8,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.indexes.declarations import INDEXES_LEVEL, Index, IndexChange, changed
+from quorate.core.indexes.declarations import FEED, INDEXES_LEVEL, Index, IndexChange, changed, feed_in
+from quorate.core.indexes.feeds import FeedList, FeedRequest
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
 from quorate.core.messages import IndexProgressAsk, IndexProgressReply
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.store import Failure
 from quorate.node.indexes.backfill import Backfill
 from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.feeds import Feeds
 from quorate.node.indexes.lookup import Lookup
 from quorate.node.peers.steps import answers, run
 from quorate.node.ring.bucket_changes import known_everywhere
@@ -46,23 +48,40 @@ class IndexService:
         self._rings = rings
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
-        self._entries = IndexEntries(self._ports, self._view, coordinator.storage)
+        self._entries = IndexEntries(self._ports, self._view, coordinator.storage, on_disk_failed)
         self._lookup = Lookup(coordinator, replica, rings, self._entries)
-        self.backfill = Backfill(coordinator, self._entries, on_disk_failed)
+        self._feeds = Feeds(coordinator, replica, self._entries)
+        self.backfill = Backfill(coordinator, self._entries)
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
+
+    def start(self) -> None:
+        """Raises `StorageError`."""
+        self.backfill.start()
+        self._feeds.on_ring()
+
+    def stop(self) -> None:
+        self.backfill.stop()
+        self._feeds.stop()
 
     def on_ring(self) -> None:
         try:
             self._entries.follow_ring()
         except StorageError as error:
             self._on_disk_failed(error)
+        self._feeds.on_ring()
 
     def declared(self, bucket: bytes) -> tuple[Index, ...]:
         return self._view.metadata.indexes.get(bucket, ())
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         run(self._lookup.page(request), reply)
+
+    def feeds(self) -> list[bytes]:
+        return [bucket for bucket, indexes in self._view.metadata.indexes.items() if feed_in(indexes)]
+
+    def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
+        run(self._feeds.lists(request), reply)
 
     def change(self, change: IndexChange, reply: Reply) -> None:
         run(self._change(change), reply)
@@ -74,7 +93,8 @@ class IndexService:
         def following(present: ClusterMetadata) -> ClusterMetadata:
             if present.level < INDEXES_LEVEL:
                 raise CallerError(
-                    f"indexes need feature level {INDEXES_LEVEL}. Upgrade all nodes, then run `quorate level raise`"
+                    f"indexes and change feeds need feature level {INDEXES_LEVEL}. "
+                    "Upgrade all nodes, then run `quorate level raise`"
                 )
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
@@ -102,8 +122,9 @@ class IndexService:
         found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
         reports = [self._partitions_done(bucket), *[answer.done for answer in found.values()]]
         total = len(reports) * self._view.ring.partitions
-        documents = [_document(index, sum([done.get(index.id, 0) for done in reports]), total) for index in indexes]
-        return IndexesDocument(documents, self._peers.names([member for member in others if member not in found]))
+        shown = {one.name: _document(one, sum([done.get(one.id, 0) for done in reports]), total) for one in indexes}
+        feed, missing = shown.pop(FEED.name, None), [member for member in others if member not in found]
+        return IndexesDocument(list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state)
 
     def _partitions_done(self, bucket: bytes) -> dict[int, int]:
         builds, count = self._entries.builds, self._view.ring.partitions

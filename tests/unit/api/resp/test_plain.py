@@ -163,8 +163,8 @@ def test_other_commands_of_redis_are_refused_with_the_reason(name: str, reason: 
     assert reason in error
 
 
-def test_keyspace_events_are_refused_for_good() -> None:
-    assert "there are no keyspace events; PUBLISH" in Session().error("CONFIG", "SET", "Notify-Keyspace-Events", "KEA")
+def test_keyspace_events_are_refused_without_a_change_feed() -> None:
+    assert "quorate feed on" in Session().error("CONFIG", "SET", "Notify-Keyspace-Events", "KEA")
     assert Session().call("CONFIG", "GET", "notify-*") == [b"notify-keyspace-events", b""]
 
 

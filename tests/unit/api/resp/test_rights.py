@@ -38,6 +38,8 @@ OPERATORS = {
     ("KV.RESTORE", "BEGIN", "1"),
     ("KV.RESTORE", "RECORDS", "carts:a", "x"),
     ("KV.DROP", "carts"),
+    ("KV.FEED", "ON", "carts"),
+    ("KV.INDEX", "CREATE", "carts", "n", "n"),
     ("KV.SWAP", "ROLLBACK", "carts"),
     ("KV.LEVEL", "RAISE"),
     ("KV.LEVEL", "SHOW"),

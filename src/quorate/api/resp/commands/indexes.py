@@ -8,6 +8,7 @@ KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALU
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -22,7 +23,7 @@ from quorate.core.indexes.declarations import Index, IndexChange, IndexType
 from quorate.core.indexes.queries import IndexesDocument
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.store import KeysPage
+from quorate.core.store import Failure, KeysPage
 from quorate.data import indexes
 from quorate.data.session import Options, Session
 
@@ -45,16 +46,19 @@ _QUERY_OPTIONS: Final[dict[bytes, Convert]] = {
 def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
     action, bucket, rest = arguments[1].upper(), arguments[2], arguments[3:]
     check_bucket_name(bucket)
-    change = None if action == b"LIST" and not rest else _change(action, bucket, rest)
+    if action == b"LIST" and not rest:
+        connection.server.store.indexes.progress(bucket, reply_with_indexes(connection))
+    else:
+        connection.server.store.indexes.change(_change(action, bucket, rest), reply_with_indexes(connection))
+
+
+def reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument | Failure], None]:
     pending = connection.pending_reply()
 
     def on_document(document: IndexesDocument) -> None:
         pending.fill(replies.json(msgspec.to_builtins(document)))
 
-    if change is None:
-        connection.server.store.indexes.progress(bucket, pending.unless_failed(on_document))
-    else:
-        connection.server.store.indexes.change(change, pending.unless_failed(on_document))
+    return pending.unless_failed(on_document)
 
 
 def _change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:

@@ -102,7 +102,10 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
         if _KEYSPACE_EVENTS in [name.lower() for name in texts[::2]]:
-            raise CallerError("there are no keyspace events; PUBLISH a message after each write that others wait for")
+            if len(texts) > 2 or not server.store.indexes.feeds():
+                raise CallerError("keyspace events are sent for buckets that have a change feed: run `quorate feed on`")
+            connection.reply(replies.OK)  # All events are sent in any case.
+            return
         change_settings(connection, {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)})
         connection.reply(replies.OK)
         return
@@ -111,7 +114,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
         **{name.encode(): b"%d" % value for name, value in log_settings(server.command_log).items()},
-        _KEYSPACE_EVENTS.encode(): b"",
+        _KEYSPACE_EVENTS.encode(): b"KEg$x" if server.store.indexes.feeds() else b"",
         b"save": b"",
         b"appendonly": b"no",
         b"maxmemory": b"0",

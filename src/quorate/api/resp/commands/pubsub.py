@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
+from quorate.api.resp.notifications import begin_notifications
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, publish, readable
 from quorate.core.errors import CallerError
 from quorate.data.glob import compile_glob, matches
@@ -42,6 +43,7 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         subscriptions.add(subscriber, kind, name)
         confirmations.append(_confirmation(connection, arguments[0], name, subscriber.count(kind)))
     connection.subscriber = subscriber
+    begin_notifications(connection.server)
     if not connection.resp3:
         connection.hold(_ALLOWED, _WHILE_SUBSCRIBED)
     connection.reply(b"".join(confirmations))

@@ -1,0 +1,119 @@
+"""Change feeds: page by page as JSON, or as one stream of server-sent events."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from quorate.api.arguments import cursor
+from quorate.api.http.call import Call, ask, json_answer, json_headers
+from quorate.api.http.documents import Name, SiblingDocument, name_of
+from quorate.api.http.parameters import Parameter
+from quorate.api.http.problems import Problem
+from quorate.api.http.siblings import documents_of, send
+from quorate.core.causality.context import encode_context
+from quorate.core.indexes.declarations import feed_change
+from quorate.core.indexes.feeds import POLL_MS, Repeats
+from quorate.core.limits import HTTP_PIECE_BYTES
+from quorate.data import feeds
+from quorate.data.typed_values import siblings_of
+
+EVENT_STREAM: Final = "text/event-stream"
+IDLE_POLLS: Final = 50
+"""An idle stream sends its cursor after so many polls. That keeps the cursor young and the connection open."""
+
+CURSOR = Parameter(
+    "cursor", "query", "An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.",
+    {"type": "string"}, partial(cursor, name="cursor"),
+)  # fmt: skip
+LAST_EVENT = Parameter(
+    "Last-Event-ID", "header", "Takes the place of `cursor`. Browsers send it when they reconnect.", {"type": "string"},
+    partial(cursor, name="Last-Event-ID"),
+)  # fmt: skip
+
+
+class ChangeDocument(msgspec.Struct, frozen=True):
+    """A key that has changed, and what it holds now."""
+
+    key: Name
+    event: feeds.Event
+    context: str
+    siblings: list[SiblingDocument]
+
+
+class ChangesDocument(msgspec.Struct, frozen=True):
+    """A page of a change feed."""
+
+    changes: list[ChangeDocument]
+    cursor: str
+    more: bool
+    """False: the reader has caught up."""
+
+
+async def turn_on(call: Call) -> web.StreamResponse:
+    return json_answer(await ask(call.store.indexes.change, feed_change(call.path["bucket"], True), refused="refused"))
+
+
+async def turn_off(call: Call) -> web.StreamResponse:
+    return json_answer(await ask(call.store.indexes.change, feed_change(call.path["bucket"], False), refused="refused"))
+
+
+async def get_changes(call: Call) -> web.StreamResponse:
+    page = await _page(call, call.options.get(LAST_EVENT.name) or call.options.get("cursor", ""))
+    if EVENT_STREAM in call.request.headers.get("Accept", "") and call.request.method == "GET":
+        return await _stream(call, page)
+    document = ChangesDocument(list(map(_document, page.changes)), page.cursor, page.more)
+    return await send(call, 200, json_headers(), msgspec.json.encode(document))
+
+
+async def _page(call: Call, after: str) -> feeds.ChangesPage:
+    limit = call.options.get("limit", 100)
+    return await call.perform(lambda session: feeds.changes(session, call.store, call.path["bucket"], after, limit))
+
+
+def _document(change: feeds.KeyChange) -> ChangeDocument:
+    key, event, result = change
+    return ChangeDocument(name_of(key), event, encode_context(result.context), documents_of(siblings_of(result)))
+
+
+async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
+    """Send events until the client leaves, the node stops, or a page fails."""
+    headers = {"Content-Type": EVENT_STREAM, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+    response = web.StreamResponse(headers={**headers, "Quorate-Request-Id": call.request_id, "Server": "Quorate"})
+    response.force_close()
+    repeats, idle = Repeats(), IDLE_POLLS
+    with suppress(ConnectionError):
+        await response.prepare(call.request)
+        try:
+            while not call.server.closing and call.request.transport is not None:
+                new = [change for change in page.changes if repeats.is_new(change.key, change.state)]
+                idle += 1
+                if new or idle >= IDLE_POLLS:
+                    idle = 0
+                    await _write(call, response, _events(new, page.cursor))
+                await asyncio.sleep(0 if page.more else POLL_MS / 1000)
+                call.server.check_again(call)
+                page = await _page(call, page.cursor)
+        except Problem as problem:
+            await response.write(b"event: problem\ndata: %b\n\n" % problem.body(call.request_id))
+        await response.write_eof()
+    return response
+
+
+def _events(changes: list[feeds.KeyChange], after: str) -> bytes:
+    """The cursor follows the page, so a client that loses a part of the page gets all of it again."""
+    events = [b"data: %b\n\n" % msgspec.json.encode(_document(change)) for change in changes]
+    return b"".join(events) + b"event: cursor\nid: %b\ndata: %b\n\n" % (after.encode(), after.encode())
+
+
+async def _write(call: Call, response: web.StreamResponse, body: bytes) -> None:
+    call.hold(len(body))
+    for start in range(0, len(body), HTTP_PIECE_BYTES):
+        await response.write(body[start : start + HTTP_PIECE_BYTES])
+    call.server.release(call)
+    call.held_bytes = 0

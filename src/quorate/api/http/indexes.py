@@ -1,0 +1,84 @@
+"""Secondary indexes: declaring them, and querying them page by page."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+from aiohttp import web
+
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, ask, json_answer, json_headers
+from quorate.api.http.documents import RangeEntry, name_of
+from quorate.api.http.parameters import Parameter
+from quorate.api.http.siblings import documents_of, send
+from quorate.core.causality.context import encode_context
+from quorate.core.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
+from quorate.data import indexes
+from quorate.data.typed_values import siblings_of
+
+INDEX = Parameter(
+    "index", "path", "The name of an index.", {"type": "string", "minLength": 1, "maxLength": NAME_CHARACTERS_MAX},
+    partial(bytes.decode, errors="replace"), "by_city",
+)  # fmt: skip
+CONDITIONS = (
+    Parameter("value", "query", "Only keys whose field has this value.", {"type": "string"}, bytes),
+    Parameter("from", "query", "Lower bound of the field, inclusive.", {"type": "string"}, bytes),
+    Parameter("to", "query", "Upper bound of the field, exclusive.", {"type": "string"}, bytes),
+)
+
+
+class IndexRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What to index."""
+
+    field: str
+    """A hash's field, or a field of a JSON object. In JSON, dots lead into nested objects."""
+    type: IndexType = "text"
+
+
+class QueryDocument(msgspec.Struct, frozen=True):
+    """A page of the keys that an index finds, ordered by the field and then by key."""
+
+    entries: list[RangeEntry]
+    cursor: str | None
+    """Where the next page begins; null: this was the last. A page may be short or empty and have one."""
+
+
+async def list_indexes(call: Call) -> web.StreamResponse:
+    return json_answer(await ask(call.store.indexes.progress, call.path["bucket"]))
+
+
+async def put_index(call: Call) -> web.StreamResponse:
+    wanted = await read_document(call, IndexRequest)
+    index = Index(call.path["index"], wanted.field, wanted.type)
+    index.check()
+    change = IndexChange(call.path["bucket"], create=[index])
+    return json_answer(await ask(call.store.indexes.change, change, refused="refused"))
+
+
+async def delete_index(call: Call) -> web.StreamResponse:
+    change = IndexChange(call.path["bucket"], drop=[call.path["index"]])
+    return json_answer(await ask(call.store.indexes.change, change, refused="refused"))
+
+
+async def query_index(call: Call) -> web.StreamResponse:
+    options = call.options
+    request = indexes.Query(
+        call.path["bucket"],
+        call.path["index"],
+        options.get("value"),
+        options.get("from"),
+        options.get("to"),
+        options.get("reverse", False),
+        options.get("limit", 100),
+        options.get("cursor", ""),
+        options.get("values", False),
+    )
+    page = await call.perform(partial(indexes.query, node=call.store, request=request))
+    entries = [RangeEntry(name_of(key)) for key in page.keys]
+    if request.values:
+        entries = [
+            RangeEntry(name_of(key), encode_context(result.context), documents_of(siblings_of(result)))
+            for key, result in zip(page.keys, page.results, strict=True)
+        ]
+    return await send(call, 200, json_headers(), msgspec.json.encode(QueryDocument(entries, page.cursor or None)))

@@ -1,0 +1,79 @@
+"""Keyspace notifications, for the buckets that have a change feed.
+
+While a client of this node subscribes to such channels, the node reads the feeds from `now`, and turns each change into
+messages for its own subscribers. Without subscribers this costs nothing.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from quorate.core import databases, steps
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.indexes.feeds import NOW, POLL_MS, Repeats
+from quorate.core.keyspace import canonical_name
+from quorate.core.limits import LIST_PAGE_KEYS_MAX
+from quorate.core.store import Failure
+from quorate.data import feeds
+from quorate.data.session import Session
+
+if TYPE_CHECKING:
+    from quorate.api.resp.listener import RespListener
+
+AGE_MAX_MS: Final = 60_000
+"""An older write is listed because it has moved to another replica, and is not reported."""
+
+
+def begin_notifications(server: RespListener) -> None:
+    """Call when a client has subscribed."""
+    subscriptions = server.subscriptions
+    if subscriptions.to_keyspace and not subscriptions.notifying:
+        subscriptions.notifying = True
+        steps.run(_Notifications(server).run(), lambda _: None)
+
+
+class _Notifications:
+    def __init__(self, server: RespListener) -> None:
+        self._server = server
+        self._followed: set[bytes] = set()
+        self._ended = False
+
+    async def run(self) -> None:
+        server = self._server
+        while server.subscriptions.to_keyspace:
+            for bucket in server.store.indexes.feeds():
+                if bucket not in self._followed:
+                    self._followed.add(bucket)
+                    steps.run(self._follow(bucket), partial(self._on_ended, bucket))
+            await Session(server.database).pause(POLL_MS)
+        self._ended, server.subscriptions.notifying = True, False
+
+    def _on_ended(self, bucket: bytes, _: None) -> None:
+        self._followed.discard(bucket)
+
+    async def _follow(self, bucket: bytes) -> None:
+        """Ends if the feed refuses the cursor. `run` then begins again."""
+        server, cursor, repeats = self._server, NOW, Repeats()
+        while not self._ended:
+            session = Session(server.database)
+            page = await session.outcome(
+                feeds.changes(session, server.store, bucket, cursor, LIST_PAGE_KEYS_MAX, False)
+            )
+            if isinstance(page, Failure):
+                if page.kind == "caller":
+                    return
+            elif not self._ended:
+                cursor = page.cursor
+                for change in page.changes:
+                    age_ms = session.now_ms() - (change.result.context.time >> LOGICAL_BITS)
+                    if (change.event == "expired" or age_ms < AGE_MAX_MS) and repeats.is_new(change.key, change.state):
+                        self._notify(bucket, change)
+            await session.pause(0 if not isinstance(page, Failure) and page.more else POLL_MS)
+
+    def _notify(self, bucket: bytes, change: feeds.KeyChange) -> None:
+        prefix, event = bucket + b":", change.event.encode()
+        number = databases.PREFIXES.index(prefix) if prefix in databases.PREFIXES else 0
+        name = change.key if number else canonical_name(bucket, change.key)
+        self._server.subscriptions.deliver(b"__keyspace@%d__:%b" % (number, name), event, False, bucket)
+        self._server.subscriptions.deliver(b"__keyevent@%d__:%b" % (number, event), name, False, bucket)

@@ -1,0 +1,96 @@
+"""`feed` and `watch`: change feeds."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
+from quorate.cli.connections.link import Link
+from quorate.cli.output.json_values import key_fields, sibling_fields
+from quorate.cli.output.tables import show_document
+from quorate.client.wire.feed_commands import unrepeated
+from quorate.core.errors import CallerError
+from quorate.core.indexes.feeds import NOW, POLL_MS, Repeats
+from quorate.core.limits import LIST_PAGE_KEYS_MAX
+
+PATIENCE_MS = 10_000
+"""How long `watch` repeats a request that the cluster cannot answer."""
+
+
+@click.command("feed", epilog="\b\nExample:\n  quorate feed on carts")
+@click.argument("action", type=click.Choice(["on", "off", "show"]))
+@click.argument("bucket")
+@node_options
+def feed_command(action: str, bucket: str, node: str, password: str | None, as_json: bool) -> None:
+    """Turn the change feed of BUCKET on or off, or show its state.
+
+    `on` waits until the feed has listed the existing keys. `off` makes all its cursors invalid.
+    """
+    name = bucket_bytes(bucket)
+    with Link(node, password) as link:
+        if action != "show":
+            link.document("KV.FEED", action, name, write=True)
+        while (state := link.document("KV.INDEX", "LIST", name)["feed"]) == "building" and action == "on":
+            time.sleep(POLL_MS / 1000)
+    show_document({"feed": state}, as_json, lambda _: click.echo(f"the change feed of {bucket} is {state}"))
+
+
+@click.command(
+    "watch",
+    epilog="\b\nExamples:\n  quorate watch carts\n  quorate watch carts --all --once --cursor-file carts.cursor --json",
+)
+@click.argument("bucket")
+@click.option("--all", "every", is_flag=True, help="Begin with all keys of the bucket, not with the next change.")
+@click.option(
+    "--cursor-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Continue from the cursor in this file, if it exists, and keep it up to date.",
+)
+@click.option("--once", is_flag=True, help="Stop when all changes so far are printed.")
+@node_options
+def watch_command(
+    bucket: str, every: bool, cursor_file: Path | None, once: bool, node: str, password: str | None, as_json: bool
+) -> None:
+    """Print the keys of BUCKET as they change.
+
+    Each line has the event (set, del or expired) and the key. With --json, it is a JSON object that also has the
+    values. The bucket needs a change feed: `quorate feed on BUCKET`.
+    """
+    command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR"]
+    cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
+    with Link(node, password, patience_ms=PATIENCE_MS) as link:
+        while more or not once:
+            time.sleep(0 if more else POLL_MS / 1000)
+            cursor, rows, more, *_ = link.command(*command, cursor)
+            write_bytes(b"".join([_line(row, as_json) + b"\n" for row in unrepeated(rows, repeats)]))
+            if cursor_file is not None:
+                _store(cursor_file, cursor)
+
+
+def _line(row: list[Any], as_json: bool) -> bytes:
+    key, event, (context, siblings, *_), *_ = row
+    if not as_json:
+        return b"%b %b" % (event, key)
+    state = {"event": event.decode(), "context": context.decode(), "siblings": list(map(sibling_fields, siblings))}
+    return json.dumps({**key_fields(key), **state}, ensure_ascii=False).encode()
+
+
+def _stored(path: Path | None) -> bytes:
+    try:
+        return path.read_bytes().strip() if path is not None and path.exists() else b""
+    except OSError as error:
+        raise CallerError(f"cannot read {path}: {error.strerror}") from error
+
+
+def _store(path: Path, cursor: bytes) -> None:
+    new = path.with_name(f"{path.name}.new")
+    try:
+        new.write_bytes(cursor + b"\n")
+        new.replace(path)
+    except OSError as error:
+        raise CallerError(f"cannot write {path}: {error.strerror}") from error

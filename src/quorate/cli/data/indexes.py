@@ -1,0 +1,155 @@
+"""`index create`, `drop`, `list` and `query`: secondary indexes."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any
+
+import click
+
+from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
+from quorate.cli.connections.link import Link
+from quorate.cli.output.json_values import key_fields, sibling_fields
+from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, table_of
+from quorate.core.errors import CallerError
+from quorate.core.limits import LIST_PAGE_KEYS_MAX
+
+POLL_S = 0.2
+
+
+@click.group(
+    "index",
+    epilog="\b\nExamples:\n  quorate index create users by_city address.city\n"
+    "  quorate index query users by_city Oslo --json",
+)
+def index_command() -> None:
+    """Find keys by a field of their JSON value or hash."""
+
+
+@index_command.command(
+    "create",
+    epilog="\b\nExamples:\n  quorate index create users by_city address.city\n"
+    "  quorate index create users age --type number",
+)
+@click.argument("bucket")
+@click.argument("name")
+@click.argument("field", required=False)
+@click.option(
+    "--type", "kind", type=click.Choice(["text", "number"]), default="text", show_default=True, help="How to compare."
+)
+@click.option("--no-wait", is_flag=True, help="Do not wait until the existing keys are indexed.")
+@node_options
+def create_command(
+    bucket: str, name: str, field: str | None, kind: str, no_wait: bool, node: str, password: str | None, as_json: bool
+) -> None:
+    """Create the index NAME on FIELD, which is NAME by default.
+
+    FIELD is a field of hashes and of JSON objects. In JSON, dots lead into nested objects. The nodes index existing
+    keys in the background, while clients keep writing.
+    """
+    stored = bucket_bytes(bucket)
+    with Link(node, password) as link:
+        arguments = [_bytes(name), _bytes(name if field is None else field), _bytes(kind)]
+        document = link.document("KV.INDEX", "CREATE", stored, *arguments, write=True)
+        if not no_wait:
+            with progress_bar(1, time_left=True) as show:
+                while (index := _named(document, name))["state"] != "ready":
+                    show(index["progress"], f"building {name}")
+                    time.sleep(POLL_S)
+                    document = link.document("KV.INDEX", "LIST", stored)
+    show_document(document, as_json, _print)
+
+
+@index_command.command("drop", epilog="\b\nExample:\n  quorate index drop users by_city")
+@click.argument("bucket")
+@click.argument("name")
+@node_options
+def drop_command(bucket: str, name: str, node: str, password: str | None, as_json: bool) -> None:
+    """Drop the index NAME. The keys stay."""
+    stored = bucket_bytes(bucket)
+    with Link(node, password) as link:
+        _named(link.document("KV.INDEX", "LIST", stored), name)
+        show_document(link.document("KV.INDEX", "DROP", stored, _bytes(name), write=True), as_json, _print)
+
+
+@index_command.command("list", epilog="\b\nExample:\n  quorate index list users")
+@click.argument("bucket")
+@node_options
+def list_command(bucket: str, node: str, password: str | None, as_json: bool) -> None:
+    """List the indexes of BUCKET, and how far they are built."""
+    with Link(node, password) as link:
+        show_document(link.document("KV.INDEX", "LIST", bucket_bytes(bucket)), as_json, _print)
+
+
+@index_command.command(
+    "query",
+    epilog="\b\nExamples:\n  quorate index query users by_city Oslo\n"
+    "  quorate index query users age --from 18 --to 30 --json",
+)
+@click.argument("bucket")
+@click.argument("name")
+@click.argument("value", required=False)
+@click.option("--from", "start", help="Lower bound of the field, inclusive.")
+@click.option("--to", "stop", help="Upper bound of the field, exclusive.")
+@click.option("--reverse", is_flag=True, help="List the greatest first.")
+@click.option("--limit", type=click.IntRange(min=1), help="List at most this many keys.")
+@node_options
+def query_command(
+    bucket: str,
+    name: str,
+    value: str | None,
+    start: str | None,
+    stop: str | None,
+    reverse: bool,
+    limit: int | None,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> None:
+    """List the keys whose field is VALUE, or in a range.
+
+    They are ordered by the field, one per line. With --json, each line is a JSON object that also has the values.
+    """
+    command: list[bytes | str] = ["KV.QUERY", bucket_bytes(bucket), _bytes(name)]
+    for option, text in (("EQ", value), ("FROM", start), ("TO", stop)):
+        command += [] if text is None else [option, _bytes(text)]
+    command += [option for option, given in (("REV", reverse), ("VALUES", as_json)) if given]
+    cursor, left = b"", limit
+    with Link(node, password) as link:
+        while left != 0:
+            size = min(left or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
+            cursor, entries, *_ = link.command(*command, "LIMIT", size, "CURSOR", cursor)
+            write_bytes(b"".join([(_json_line(*entry) if as_json else entry) + b"\n" for entry in entries]))
+            left = left and left - len(entries)
+            if not cursor:
+                return
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _json_line(key: bytes, got: list[Any]) -> bytes:
+    document = {**key_fields(key), "context": got[0].decode(), "siblings": [sibling_fields(row) for row in got[1]]}
+    return json.dumps(document, ensure_ascii=False).encode()
+
+
+def _named(document: dict[str, Any], name: str) -> dict[str, Any]:
+    for index in document["indexes"]:
+        if index["name"] == name:
+            return dict(index)
+    raise CallerError(f"the bucket has no index '{name}'")
+
+
+def _print(document: dict[str, Any]) -> None:
+    if not document["indexes"]:
+        show_line("The bucket has no indexes.")
+        return
+    table = table_of("index", "field", "type", "state")
+    for index in document["indexes"]:
+        state = "ready" if index["state"] == "ready" else f"building, {index['progress']:.0%}"
+        table.add_row(index["name"], index["field"], index["type"], state)
+    show_table(table)
+    if document["missing"]:
+        show_line(f"Not counted, because they did not answer: {', '.join(document['missing'])}")

@@ -1,0 +1,55 @@
+"""Change feeds of the asynchronous client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.values import Codec
+from quorate.client.wire import commands
+from quorate.client.wire.feed_commands import Change, changes_command, changes_of_reply, feed_command
+from quorate.client.wire.index_commands import index_command
+from quorate.client.wire.protocol import Command
+from quorate.core.indexes.feeds import POLL_MS, Repeats
+
+
+class Changes:
+    """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
+
+    def __init__(self, calls: AsyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool) -> None:
+        self._calls = calls
+        self._bucket = bucket
+        self._codec = codec
+        self._follow = follow
+        self.cursor = cursor
+        """Store it after you have handled a change, or when the iteration has ended. It may repeat some changes."""
+
+    async def __aiter__(self) -> AsyncIterator[Change]:
+        repeats = Repeats()
+        while True:
+            command = changes_command(self._bucket, self.cursor)
+            reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+            changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+            for change in changes:
+                if change is changes[-1]:
+                    self.cursor = cursor
+                yield change
+            self.cursor = cursor
+            if not more:
+                if not self._follow:
+                    return
+                await asyncio.sleep(POLL_MS / 1000)
+
+
+async def set_feed(calls: AsyncCalls, bucket: bytes, on: bool) -> None:
+    """Turn a feed on or off, and wait while it lists the bucket's keys."""
+    state = await _feed_state(calls, feed_command(bucket, on))
+    while state == "building":
+        await asyncio.sleep(POLL_MS / 1000)
+        state = await _feed_state(calls, index_command("LIST", bucket))
+
+
+async def _feed_state(calls: AsyncCalls, command: Command) -> object:
+    reply = await calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
+    return commands.object_of_reply(command, reply).get("feed")

@@ -1,0 +1,113 @@
+"""Reads a change feed (`core.indexes.feeds`): the keys that have changed since a cursor, with their present states."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.core import steps
+from quorate.core.errors import CallerError
+from quorate.core.indexes import feeds
+from quorate.core.indexes.declarations import feed_in
+from quorate.core.indexes.feeds import NO_FEED, NOW, START_AGAIN, Cursor, FeedList, FeedRequest
+from quorate.core.keyspace import check_bucket_name
+from quorate.core.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
+from quorate.core.store import Failure, GetResult, Store
+from quorate.data import paged_reads
+from quorate.data.fan_out import for_each
+from quorate.data.rights import Need, require
+from quorate.data.session import Failed, Session, size_of
+
+REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
+_FIRST_READS: Final = 8
+"""Keys that are read together before their sizes are known."""
+
+Event = Literal["set", "del", "expired"]
+
+
+class KeyChange(NamedTuple):
+    key: bytes
+    event: Event
+    """`set`: the key holds a value, of any type."""
+    result: GetResult
+    """It has only the context if the collection is too large for one reply."""
+
+    @property
+    def state(self) -> object:
+        """Equal for two deliveries of the same state of a key."""
+        context, expiries = self.result.context, [sibling.expiry_ms for sibling in self.result.siblings]
+        return self.event == "set", context.time, *sorted(context.clock.items()), *expiries
+
+
+class ChangesPage(NamedTuple):
+    changes: list[KeyChange]
+    cursor: str
+    more: bool
+    """False: the reader has caught up."""
+
+
+async def changes(
+    session: Session, node: Store, bucket: bytes, cursor: str = "", limit: int = 100, values: bool = True
+) -> ChangesPage:
+    """Up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
+    check_bucket_name(bucket)
+    require(session.account, Need.READ, bucket)
+    identity, now_ms = _identity(node, bucket), session.now_ms()
+    start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feeds.decode_cursor(cursor)
+    if (start.feed, start.bucket_generation) != identity:
+        raise CallerError(REPLACED)
+    members = {member.number for member in node.ring().members}
+    start = replace(start, positions={number: at for number, at in start.positions.items() if number in members})
+    request = FeedRequest(bucket, start, 0 if cursor == NOW else min(limit, LIST_PAGE_KEYS_MAX), session.left_ms())
+    lists = await steps.Wait[dict[int, FeedList] | Failure](partial(node.indexes.feed_lists, request))
+    if isinstance(lists, Failure):
+        raise Failed(lists)
+    found = await _read(session, bucket, _keys_in(lists, limit), values)
+    if identity != _identity(node, bucket):
+        raise CallerError(REPLACED)
+    end, more = feeds.advanced(start, lists, {change.key for change in found}, now_ms)
+    return ChangesPage(found, feeds.encode_cursor(end), more)
+
+
+def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
+    if not node.serves:
+        raise Failed(Failure("unavailable", "this node does not know the cluster's change feeds yet"))
+    feed = feed_in(node.indexes.declared(bucket))
+    if feed is None:
+        raise CallerError(NO_FEED)
+    return feed.id, node.bucket_generation(bucket)
+
+
+def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
+    """The first keys, and whether each has expired. The lists take turns, so that each of them advances."""
+    ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
+    expired: dict[bytes, bool] = {}
+    for _, entry in sorted(ranked, key=lambda pair: (pair[0], pair[1].time_ms)):
+        expired[entry.key] = expired.get(entry.key, False) or entry.expired
+    return list(expired.items())[:limit]
+
+
+async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool) -> list[KeyChange]:
+    """The states of the first keys, until they fill a page."""
+    found: list[KeyChange] = []
+    size_bytes, largest_bytes, count = 0, 1, _FIRST_READS
+    while batch := keys[len(found) : len(found) + count]:
+        results = await for_each(session, batch, lambda entry: session.get((bucket, entry[0])))
+        for (key, expired), result in zip(batch, results, strict=True):
+            shown = await _whole(session, bucket, key, result) if values else result
+            found.append(KeyChange(key, "set" if result.found else "expired" if expired else "del", shown))
+            size = size_of(shown) + len(key)
+            size_bytes, largest_bytes = size_bytes + size, max(largest_bytes, size)
+            if size_bytes >= RANGE_BYTES_MAX:
+                return found
+        count = min(LISTED_READS_MAX, max(1, RANGE_BYTES_MAX // largest_bytes))
+    return found
+
+
+async def _whole(session: Session, bucket: bytes, key: bytes, result: GetResult) -> GetResult:
+    try:
+        return await paged_reads.as_one_value(session, (bucket, key), result)
+    except CallerError:
+        return GetResult(result.context, [])  # A refusal would stop the feed at this key for ever.

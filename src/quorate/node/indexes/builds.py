@@ -1,0 +1,54 @@
+"""A build: one attempt of this store at an index or a change feed.
+
+Its rows lie in the META space, which backups and hash trees leave out, and begin with the build's number. To start
+again, a node takes a new number, and removes the rows of the old one in the background.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from xxhash import xxh3_64_digest
+
+from quorate.core.indexes.declarations import Index
+from quorate.core.ports import Space, WriteOperation
+from quorate.node.ports import Ports
+from quorate.node.storage.documents import sealed
+
+STATES: Final = b"index state "
+ROWS: Final = b"index rows "
+BUILD_BYTES: Final = 8
+DONE: Final = b"\xff\xff"
+"""As a backfill's position: above all storage keys."""
+
+
+class Build:
+    def __init__(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
+        self.bucket = bucket
+        self.index = index
+        self.prefix = ROWS + number
+        self.position = position
+        """The records under smaller storage keys are indexed."""
+
+    def partitions_done(self, partitions: int) -> int:
+        return min(partitions, int.from_bytes(self.position[:2], "big"))
+
+    def moved_to(self, position: bytes) -> WriteOperation:
+        self.position = position
+        return Space.META, state_key(self.index.id), sealed(self.prefix[len(ROWS) :] + position)
+
+    def entries_prefix(self, stored_bucket: bytes) -> bytes:
+        return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
+
+    def row_of(self, key: bytes) -> bytes:
+        """The row that tells which entries a storage key has."""
+        return self.prefix + b"t" + key
+
+
+def state_key(index_id: int) -> bytes:
+    return STATES + index_id.to_bytes(8, "big")
+
+
+def new_number(ports: Ports, index: Index) -> bytes:
+    """It includes the time, because a machine that starts from a snapshot repeats its random numbers."""
+    return xxh3_64_digest(ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms())

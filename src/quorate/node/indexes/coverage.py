@@ -1,0 +1,53 @@
+"""Whether the replicas that have answered hold, together, every write that a get would see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from quorate.core.keyspace import split_storage_key
+from quorate.core.store import Failure
+from quorate.node.indexes.builds import Build
+from quorate.node.peers.gather import Answers
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.replica import Replica
+
+
+def complete(
+    coordinator: Coordinator, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]
+) -> list[int]:
+    """Those of the partitions for which this replica has all records of a stored bucket, and has indexed them."""
+    bucket, filling = coordinator.view.bucket(stored), coordinator.filling
+    placements, done = bucket.placements, build.partitions_done(coordinator.view.ring.partitions)
+
+    def may_lack(partition: int) -> bool:
+        return filling.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
+
+    found = [partition for partition in asked if partition < done and placements[partition].stores]
+    # The answer is the same for all partitions that are not being filled, and asking for each would cost the most.
+    filled = next((partition for partition in found if partition not in filling.partitions), None)
+    if filled is not None and may_lack(filled):
+        return []
+    lacking = set(filter(may_lack, filling.partitions))
+    for partition, name, _ in map(split_storage_key, coordinator.storage.trees.damaged_keys()):
+        if name == stored and placements[partition].others:
+            lacking.add(partition)
+    return [partition for partition in found if partition not in lacking] if lacking else found
+
+
+def uncovered(
+    coordinator: Coordinator, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
+) -> Failure | None:
+    """The failure if too few replicas of a partition have it in their answer. `building`: its message if a backfill is
+    the cause."""
+    bucket = coordinator.view.bucket(name)
+    listed = {member: set(answer.partitions) for member, answer in answers.items()}
+    for partition in wanted:
+        replicas = bucket.placements[partition].replicas
+        missing = [member for member in replicas if partition not in listed.get(member, ())]
+        if missing and (needs_all or len(replicas) - len(missing) < bucket.r):
+            if any(member in answers and answers[member].building for member in missing):
+                return Failure("unavailable", building)
+            return coordinator.peers.failure(
+                "unavailable", f"too few replicas of partition {partition} answer", missing
+            )
+    return None

@@ -1,0 +1,135 @@
+"""This replica's list for a change feed (`core.indexes.feeds`): an index of keys by the number of their last change.
+
+    "e"  stored bucket  number     → the entry
+    "t"  storage key               → the entry's number, a hash of the record, and the timer
+    "x"  Unix time  storage key    → a timer: the value expires then, or the entry of a removed record ends
+    "h"                            → the last number, and the number at which each recent run ended
+
+A key has one entry, so the list grows with the bucket and not with its writes. An entry outlives its record by `grace`,
+because a tombstone that arrives late may be removed soon after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_intdigest
+
+from quorate.core.errors import StorageError
+from quorate.core.indexes.declarations import Index
+from quorate.core.indexes.feeds import FeedEntry, FeedList, Position
+from quorate.core.keyspace import prefix_end, split_storage_key
+from quorate.core.limits import MIB
+from quorate.core.ports import Space, WriteOperation
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.record import Record, encode_record
+from quorate.core.store import got
+from quorate.node.indexes.builds import Build, new_number
+from quorate.node.ports import Ports
+from quorate.node.storage.documents import load_whole, sealed
+
+RUNS_KEPT: Final = 8
+"""A cursor from an earlier run reads this member's list from the beginning."""
+LISTED_BYTES_MAX: Final = MIB
+_REMOVED: Final = 0
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_entry: Final = msgspec.msgpack.Decoder(FeedEntry).decode
+
+
+class _Row(NamedTuple):
+    number: int = 0
+    content: int = _REMOVED
+    due_ms: int = 0
+    expired: bool = False
+
+
+_decode_row: Final = msgspec.msgpack.Decoder(_Row).decode
+
+
+def _bytes(number: int) -> bytes:
+    return number.to_bytes(8, "big")
+
+
+class Feed(Build):
+    """The constructor and all methods may raise `StorageError`."""
+
+    def __init__(self, ports: Ports, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
+        super().__init__(bucket, index, number, position)
+        self._ports = ports
+        head = load_whole(ports.engine, self.prefix + b"h")
+        if head is None and position:  # Its numbers are unknown, so it begins again.
+            super().__init__(bucket, index, new_number(ports, index))
+        ends: list[tuple[int, int]] = [] if head is None else msgspec.msgpack.decode(head, type=list[tuple[int, int]])
+        self._ends = dict(ends[-RUNS_KEPT:])
+        self._run = int.from_bytes(new_number(ports, index), "big")
+        self._last = ends[-1][1] if ends else 0
+        self.due_ms = 0
+        """No timer is earlier."""
+        ports.engine.write([self._head()])
+
+    def _head(self) -> WriteOperation:
+        return Space.META, self.prefix + b"h", sealed(_encode([*self._ends.items(), (self._run, self._last)]))
+
+    def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
+        """The writes after which the rows of `key` are those of `record` at this time."""
+        now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
+        old = _Row() if raw is None else _decode_row(raw)
+        # A register's ballot and intent are left out: they change without a change of the value.
+        content = _REMOVED if record is None else xxh3_64_intdigest(encode_record(record)) or 1
+        is_due = 0 < old.due_ms <= now_ms
+        if content == old.content and not is_due:
+            return []
+        _, bucket, name = split_storage_key(key)
+        entries = self.entries_prefix(bucket)
+        batch: list[WriteOperation] = [(Space.META, self._timer(old.due_ms, key), None)] if old.due_ms else []
+        if record is None and old.content == _REMOVED:
+            return [*batch, (Space.META, entries + _bytes(old.number), None), (Space.META, self.row_of(key), None)]
+        if record is None:
+            new = _Row(old.number, _REMOVED, now_ms + self._ports.options.grace_ms)
+        else:
+            found = got(record, 0, now_ms)
+            values = found.siblings if found.collection is None else [found.collection]
+            due_ms = min([value.expiry_ms for value in values if value.expiry_ms > now_ms], default=0)
+            self._last += 1
+            new = _Row(self._last, content, due_ms, not values and (old.expired or (is_due and bool(old.content))))
+            entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
+            batch += [(Space.META, entries + _bytes(old.number), None)] if old.number else []
+            batch += [(Space.META, entries + _bytes(new.number), entry), self._head()]
+        if new.due_ms:
+            self.due_ms = min(self.due_ms, new.due_ms)
+            batch.append((Space.META, self._timer(new.due_ms, key), b"\0"))
+        return [*batch, (Space.META, self.row_of(key), sealed(_encode(new)))]
+
+    def _timer(self, due_ms: int, key: bytes) -> bytes:
+        return self.prefix + b"x" + _bytes(due_ms) + key
+
+    def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
+        """(row, storage key) of the timers that are due. The caller removes each one that it takes."""
+        prefix = self.prefix + b"x"
+        for row, _ in self._ports.engine.scan(Space.META, self._timer(self.due_ms, b""), prefix_end(prefix)):
+            self.due_ms = int.from_bytes(row[len(prefix) : len(prefix) + 8], "big")
+            if self.due_ms > now_ms:
+                return
+            yield row, row[len(prefix) + 8 :]
+        self.due_ms = COUNT_MAX
+
+    def listed(self, bucket: bytes, after: Position, limit: int) -> FeedList:
+        """The entries of a stored bucket after a position. The commit queue must be empty."""
+        start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
+        prefix = self.entries_prefix(bucket)
+        entries: list[FeedEntry] = []
+        size_bytes = 0
+        for _, raw in (
+            self._ports.engine.scan(Space.META, prefix + _bytes(start + 1), prefix_end(prefix)) if limit else ()
+        ):
+            if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX:
+                return FeedList(entries, Position(self._run, entries[-1].number), True)
+            size_bytes += len(raw)
+            try:
+                entries.append(_decode_entry(raw))
+            except msgspec.DecodeError as error:
+                raise StorageError(f"an entry of a change feed cannot be read: {error}") from error
+        return FeedList(entries, Position(self._run, self._last), False)

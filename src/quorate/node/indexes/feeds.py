@@ -1,0 +1,140 @@
+"""Collects the members' lists for a change feed (`core.indexes.feeds`), and runs the timers of this node's lists.
+
+Every reachable member is asked for all its entries, also those of other regions and of partitions that it is only
+receiving. So a cursor means the same at every node and under every ring.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from quorate.core.errors import StorageError
+from quorate.core.indexes.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
+from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.core.messages import FeedAsk, FeedReply, Message, Status
+from quorate.core.ports import Space, WriteOperation
+from quorate.core.store import Failure
+from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
+from quorate.node.indexes.coverage import complete, uncovered
+from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.feed_list import Feed
+from quorate.node.peers.gather import Answers, GatherOperation
+from quorate.node.peers.steps import Wait, admission, pause, run
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.replica import Replica
+
+log = logging.getLogger(__name__)
+
+BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
+
+
+class Feeds:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator, replica: Replica, entries: IndexEntries) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._replica = replica
+        self._entries = entries
+        self._running = self._stopped = False
+        self._peers.dispatch.register({FeedAsk: self._on_ask, FeedReply: self._peers.dispatch.on_reply})
+
+    async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
+        grace_ms = self._ports.options.grace_ms
+        if self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms:
+            text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
+            return Failure("caller", f"{text}. {START_AGAIN}")
+        answers = await Wait[Answers](lambda resume: self._ask(request, resume))
+        failure = uncovered(self._coordinator, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
+        return failure or {
+            member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries))
+            for member, answer in sorted(answers.items())
+            if answer.status == Status.OK
+        }
+
+    def _ask(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
+        peers, own, cursor = self._peers, self._ports.number, request.cursor
+        others = [member for member in self._view.other_numbers if peers.usable(member)]
+        timeout_ms = (request.timeout_ms or self._ports.options.request_timeout_ms) / 2
+        gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), done)
+        stored = self._view.bucket_generations.live(request.bucket)
+
+        def question(member: int) -> FeedAsk:
+            return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
+
+        gather.answers[own] = self._answer(question(own))
+        questions: dict[int, Message] = {member: question(member) for member in others}
+        gather.send(questions)
+
+    def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
+        self._ports.transport.send(member, self._answer(message))
+
+    def _answer(self, question: FeedAsk) -> FeedReply:
+        coordinator, feed = self._coordinator, self._entries.builds.get(question.feed)
+        coordinator.storage.commits.flush()
+        if not isinstance(feed, Feed) or not self._view.serves or coordinator.fence.broken:
+            return FeedReply(question.id, Status.NOT_READY)
+        try:
+            listed = feed.listed(question.bucket, question.after, question.limit)
+        except StorageError:
+            return FeedReply(question.id, Status.FENCED)
+        count = self._view.ring.partitions
+        partitions = complete(coordinator, self._replica, feed, question.bucket, range(count))
+        is_building = feed.partitions_done(count) < count
+        return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
+
+    def on_ring(self) -> None:
+        """Run the timers while there is a feed."""
+        if not self._running and self._feeds():
+            self._running = True
+            run(self._run_timers(), lambda _: None)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def _feeds(self) -> list[Feed]:
+        return [build for build in self._entries.builds.values() if isinstance(build, Feed)]
+
+    async def _run_timers(self) -> None:
+        wait_ms = POLL_MS
+        while not self._stopped and self._feeds():
+            await pause(self._ports, wait_ms)
+            wait_ms = POLL_MS
+            for feed in self._feeds():
+                if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
+                    try:
+                        count = self._fire(feed)
+                    except StorageError as error:
+                        log.error("cannot list the expired keys of bucket %r: %s", feed.bucket, error)
+                        feed.due_ms, wait_ms = 0, RETRY_MS
+                        break
+                    await admission(self._ports, self._coordinator.load.background, 1 + count // RECORDS_PER_OPERATION)
+                    wait_ms = 0 if count else wait_ms
+        self._running = False
+
+    def _may_write(self, feed: Feed) -> bool:
+        is_declared = self._entries.builds.get(feed.index.id) is feed
+        return is_declared and not self._stopped and not self._coordinator.fence.reason
+
+    def _fire(self, feed: Feed) -> int:
+        """Look again at some keys whose timers are due. Returns how many. Raises `StorageError`."""
+        batch: list[WriteOperation] = []
+        keys: dict[bytes, None] = {}
+        size_bytes, now_ms = 0, self._ports.clock.wall_ms()
+        for row, key in islice(feed.due_timers(now_ms), SCAN_CHUNK_RECORDS):
+            batch.append((Space.META, row, None))
+            if key not in keys:
+                keys[key], stored = None, self._ports.engine.get(Space.DATA, key)
+                batch += self._entries.changes([feed], key, stored)
+                size_bytes += len(stored or b"")
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                break
+        if batch:
+            feed.due_ms = min(feed.due_ms, now_ms)  # The walk has not seen the timers in this batch.
+            self._entries.write(batch)
+        return len(keys)

@@ -1,0 +1,70 @@
+"""Secondary indexes and change feeds on real nodes: from Python, HTTP and the command line, and through a backup."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
+
+import pytest
+
+import quorate
+from quorate.cli.connections.link import Link
+from tests.conftest import Cluster, MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+
+def run(cluster: Cluster, *arguments: object) -> list[str]:
+    done = cluster.cli(*map(str, arguments))
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout.decode().splitlines()
+
+
+def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, **headers: str) -> Any:
+    url = f"http://{cluster.members[0].http_address}/v1/buckets/users/{path}"
+    data = None if body is None else json.dumps(body).encode()
+    request = Request(url, data, {"Content-Type": "application/json", **headers}, method=method)
+    return build_opener(ProxyHandler({})).open(request, timeout=60)
+
+
+def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster(3)
+    with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
+        users = client.bucket("users")
+        users.put("ada", {"age": 36, "address": {"city": "London"}})
+        users.map("alan").put("age", 41)
+        assert users.index("age").create(type="number")["state"] == "ready"
+        users.feed()
+        assert http(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
+        run(cluster, "index", "create", "users", "city", "address.city")
+        changes = users.changes()
+        assert {change.key for change in changes} == {"ada", "alan"}
+        run(cluster, "backup", tmp_path / "backups")
+        watch = "watch", "users", "--once", "--cursor-file", tmp_path / "cursor"
+        run(cluster, *watch)
+
+        cluster.node(3).kill()
+        users.put("grace", {"age": 9, "address": {"city": "London"}})
+        assert [key for key, _ in users.index("age").query(start=5, stop=40)] == ["grace", "ada"]
+        assert [entry["key"] for entry in json.load(http(cluster, "indexes/city?value=London"))["entries"]] == [
+            "ada",
+            "grace",
+        ]
+        assert run(cluster, "index", "query", "users", "age", "--reverse", "--limit", 2) == ["alan", "ada"]
+        assert "set grace" in run(cluster, *watch)
+        assert {change.key: change.got.value for change in users.changes(changes.cursor)}["grace"]["age"] == 9
+        with http(cluster, "changes?cursor=now", Accept="text/event-stream") as events:
+            users.delete("ada")
+            lines = (json.loads(line[5:]) for line in events if line.startswith(b"data: {"))
+            assert next(line["event"] for line in lines if line["key"] == "ada") == "del"
+
+    other = make_cluster(1)
+    run(other, "restore", tmp_path / "backups")
+    run(other, "index", "create", "users", "age", "--type", "number")  # It waits for the backfill.
+    assert run(other, "index", "query", "users", "age") == ["ada", "alan"]
+    with Link(other.address()) as link:
+        restored = link.document("KV.INDEX", "LIST", "users")
+    assert [index["name"] for index in restored["indexes"]] == ["age", "city"]
+    assert restored["feed"] != "off"
