@@ -80,6 +80,8 @@ class Committer:
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         coordinator = self._coordinator
         born, version = coordinator.storage.epochs.born, coordinator.view.version
+        # All attempts go to one bucket generation. A repeat that has only the name would be refused.
+        request = replace(request, bucket=self._live(_name(request))[0])
         request, close = coordinator.deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
 
