@@ -132,8 +132,12 @@ def _check_supported(request: Document) -> None:
     for parameter in UNSUPPORTED:
         if parameter in request:
             raise unsupported(parameter)
-    if request.get("SSESpecification", {}).get("Enabled"):
+    encryption = request.get("SSESpecification", {})
+    if encryption.get("Enabled"):
         raise unsupported("SSESpecification. Encrypt the disks of the nodes instead")
+    for name in ("SSEType", "KMSMasterKeyId"):
+        if name in encryption:
+            raise invalid_parameter(f"{name} can not be specified if Enabled is false")
 
 
 def _without(settings: Document, name: str) -> Document:

@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
+from quorate.api.dynamodb.retries import Retries
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
 from quorate.api.http import call as http
@@ -29,7 +31,7 @@ from quorate.core.tables.errors import TableError
 from quorate.core.tables.limits import REQUEST_BYTES_MAX
 from quorate.core.users import User
 from quorate.data.rights import Need
-from quorate.data.session import Operation, Session
+from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
@@ -59,6 +61,7 @@ class Endpoint:
         self._server = server
         self._catalog = Catalog(server.store)
         self._upkeep = Upkeep(server.store, server.database, self._catalog)
+        self._retries = Retries()
         self._keeps_up = False
         self._users: Mapping[str, User] | None = None
         self._keys: dict[str, tuple[str, bytes, str]] = {}
@@ -116,8 +119,8 @@ class Endpoint:
             server.welcome(connection, call.login)
             session = _ClientSession(server.database, call.account)
             session.call = call
-            running = service.respond(Call(session, self._catalog, signature.region, host), target, body)
-            reply: Reply = await http.answer_of(steps.run, _guarded(running, request_id))
+            run = partial(_guarded, Call(session, self._catalog, signature.region, host), target, body, request_id)
+            reply: Reply = await http.answer_of(steps.run, self._retries.once(call.account.name, headers, body, run))
         finally:
             server.release(call)
         self._audit(call, target, reply)
@@ -158,10 +161,10 @@ class Endpoint:
             audit.action(call.account.name, call.connection.address, f"{target} {reply.table}", reply.error or "ok")
 
 
-async def _guarded(running: Operation[Reply], request_id: str) -> Reply:
+async def _guarded(call: Call, target: str, body: bytes, request_id: str) -> Reply:
     """A bug must not leave the client without a reply."""
     try:
-        return await running
+        return await service.respond(call, target, body)
     except Exception:
         log.exception(
             "internal error while answering a DynamoDB request; this is a bug", extra={"request_id": request_id}

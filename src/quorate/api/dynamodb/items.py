@@ -15,6 +15,7 @@ from quorate.core.tables.table import check_size
 from quorate.core.tables.values import Item, checked_item
 from quorate.data.tables import writes
 from quorate.data.tables.expressions.evaluation import project
+from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.expressions.updates import WRONG_TYPE
 from quorate.data.tables.storage import ITEMS, load
 from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
@@ -48,9 +49,20 @@ async def checked_write(call: Call, kind: int, request: Document) -> Write:
     for action in clauses.actions:
         if (name := action.path.parts[0]) in item:
             raise invalid_parameter(f"Cannot update attribute {name}. This attribute is part of the key")
+    if table.indexes:
+        table.check_index_keys(_assigned(clauses), by_update=True)
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
     only_deletes = {update.get("Action") for update in request.get("AttributeUpdates", {}).values()} == {"DELETE"}
     return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates=not only_deletes)
+
+
+def _assigned(clauses: Clauses) -> Item:
+    """The attributes that an update sets to given values."""
+    return {
+        str(path.parts[0]): operand.value
+        for verb, path, operand in clauses.actions
+        if verb == "SET" and len(path.parts) == 1 and isinstance(operand, Constant)
+    }
 
 
 async def write_item(kind: int, call: Call, request: Document) -> Document:

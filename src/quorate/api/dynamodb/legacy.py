@@ -8,7 +8,7 @@ from typing import Final
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TEXT, Document
 from quorate.api.dynamodb.shapes import list_of, map_of, one_of, structure
 from quorate.core.tables.errors import invalid, invalid_parameter
-from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, checked, comparable, kind_of
+from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, check_name, checked, comparable, kind_of
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.key_ranges import KeyCondition
 
@@ -102,8 +102,7 @@ def actions_of(given: Mapping[str, Document]) -> list[Action]:
     actions = []
     for name, update in given.items():
         verb, path = update.get("Action", "PUT"), Path((name,))
-        if not name:
-            raise invalid_parameter("Empty attribute name")
+        check_name(name)
         if "Value" not in update:
             if verb != "DELETE":
                 raise invalid_parameter("Only DELETE action is allowed when no attribute value is specified")
@@ -122,6 +121,7 @@ def actions_of(given: Mapping[str, Document]) -> list[Action]:
 def projection_of(names: list[str]) -> list[Path]:
     paths: dict[str, Path] = {}
     for name in names:
+        check_name(name)
         if name in paths:
             raise invalid_parameter(f"Duplicate value in attribute name: {name}")
         paths[name] = Path((name,))

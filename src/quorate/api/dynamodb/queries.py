@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from quorate.api.dynamodb import legacy
@@ -18,6 +19,7 @@ from quorate.core.tables.values import Item, checked_item
 from quorate.data.session import Failed
 from quorate.data.tables import reads
 from quorate.data.tables.expressions.evaluation import holds, paths_in
+from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.indexes import IndexQuery, place_of
 from quorate.data.tables.key_ranges import KeyRange, range_of
 
@@ -35,10 +37,15 @@ async def query(call: Call, request: Document) -> Document:
     table, index = await _target(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
-    for path in paths_in(clauses.condition) if clauses.condition else ():
+    filtered = list(paths_in(clauses.condition)) if clauses.condition else []
+    for path in filtered:
         if (name := path.parts[0]) in dict(schema.attributes):
             what = "QueryFilter" if "QueryFilter" in request else "Filter Expression"
             raise invalid(f"{what} can only contain non-primary key attributes: Primary key attribute: {name}")
+    if index is not None and (lacking := _not_projected(table, index, filtered)):
+        raise invalid_parameter(
+            f"Secondary index {index.name} does not project one or more filter attributes: [{lacking}]"
+        )
     if start is not None:
         places = _after(places, place_of(table, index, start), reverse)
     if index is None:
@@ -133,9 +140,15 @@ def _check_global(request: Document, clauses: Clauses, table: Table, index: Inde
     if request.get("Select") == "ALL_ATTRIBUTES":
         refusal = f"Select type ALL_ATTRIBUTES is not supported for global secondary index {index.name}"
         raise invalid_parameter(f"{refusal} because its projection type is not ALL")
+    if lacking := _not_projected(table, index, clauses.projection):
+        raise invalid_parameter(f"Global secondary index {index.name} does not project [{lacking}]")
+
+
+def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
+    """The attributes of these paths that the index lacks, separated by commas."""
     held = {*index.included, *dict(table.schema.attributes + index.schema.attributes)}
-    if lacking := [str(path.parts[0]) for path in clauses.projection if path.parts[0] not in held]:
-        raise invalid_parameter(f"Global secondary index {index.name} does not project [{', '.join(lacking)}]")
+    names = dict.fromkeys([str(path.parts[0]) for path in paths if index.projection != "ALL"])
+    return ", ".join([name for name in names if name not in held])
 
 
 async def _page(

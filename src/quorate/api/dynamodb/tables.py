@@ -11,6 +11,7 @@ from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, one_of, structure
+from quorate.core.tables import limits
 from quorate.core.tables.errors import TableError, invalid, not_found, unsupported
 from quorate.core.tables.table import Table
 
@@ -48,6 +49,8 @@ async def update_table(call: Call, request: Document) -> Document:
         return definitions.changed_table(table, request, call.session.now_ms())
 
     table = await call.catalog.change(call.session, request["TableName"], change)
+    if request.get("StreamSpecification", {}).get("StreamEnabled"):
+        await call.session.pause(limits.SETTLING_MS)  # Every write after the reply must be in the stream.
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
     description = describe(call, table, "" if only_protects else "UPDATING")
     for described in description.get("GlobalSecondaryIndexes", ()):
@@ -207,7 +210,7 @@ _DEFINITION: Final = {
     "BillingMode": one_of("PROVISIONED", "PAY_PER_REQUEST"),
     **_THROUGHPUTS,
     "StreamSpecification": structure("StreamEnabled", StreamEnabled=FLAG, StreamViewType=_VIEWS),
-    "SSESpecification": structure(Enabled=FLAG, SSEType=one_of("AES256", "KMS")),
+    "SSESpecification": structure(Enabled=FLAG, SSEType=one_of("AES256", "KMS"), KMSMasterKeyId=TEXT),
     "TableClass": one_of("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
     "DeletionProtectionEnabled": FLAG,
     **{name: Shape(list) if name.endswith("s") else TEXT for name in definitions.UNSUPPORTED},
@@ -216,7 +219,7 @@ _CREATE: Final = structure(
     "TableName",
     "AttributeDefinitions",
     "KeySchema",
-    **_DEFINITION | {"TableName": NAME},
+    **_DEFINITION,
     KeySchema=list_of(_KEY_ELEMENT, 1, 2),
     LocalSecondaryIndexes=list_of(_LOCAL_INDEX),
     GlobalSecondaryIndexes=list_of(_GLOBAL_INDEX),

@@ -14,12 +14,13 @@ from quorate.api.dynamodb.clauses import NAMES, clauses_of
 from quorate.api.dynamodb.items import CONDITION, checked_write, projected
 from quorate.api.dynamodb.shapes import Shape, list_of, structure
 from quorate.core.tables import limits
-from quorate.core.tables.errors import Mismatch, invalid
+from quorate.core.tables.errors import Mismatch, TableError, invalid
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.keys import Key
 from quorate.data.tables import reads, writes
 from quorate.data.tables.expressions.syntax import Constant
+from quorate.data.tables.storage import ITEMS, load
 from quorate.data.tables.writes import Cancelled, Token, Write
 
 T = TypeVar("T")
@@ -41,10 +42,10 @@ async def transact_write_items(call: Call, request: Document) -> Document:
     results = await writes.write_all(call.session, call.catalog, checked, _token_of(call, request))
     meter = Meter(request, "Read" if results is None else "Write")
     for at, write in enumerate(checked):
-        if results is None:
-            meter.read_item(write.table, write.item, consistent=True)
-        else:
+        if results is not None:
             meter.write(write.table, results[at])
+        elif meter.is_wanted:
+            meter.read_item(write.table, await load(call.session, write.key, ITEMS), consistent=True)
     metrics = collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
     return meter.of_all() | ({"ItemCollectionMetrics": metrics} if metrics else {})
 
@@ -105,8 +106,8 @@ async def _checked_get(call: Call, get: Document) -> tuple[Table, Item] | Mismat
     table = await call.readable(get["TableName"])
     try:
         table.check_key(key)
-    except Mismatch as error:
-        return error
+    except TableError as error:
+        return Mismatch(str(error))
     return table, key
 
 

@@ -14,6 +14,7 @@ NESTING_MAX: Final = 32
 DIGITS_MAX: Final = 38
 EXPRESSION_BYTES_MAX: Final = 4 * KIB
 PLACEHOLDER_BYTES_MAX: Final = 255
+SUBSTITUTED_BYTES_MAX: Final = 2 * MIB
 OPERATORS_MAX: Final = 300
 IN_OPERANDS_MAX: Final = 100
 PAGE_BYTES_MAX: Final = MIB
@@ -42,6 +43,8 @@ DESCRIPTION_LEASE_MS: Final = 1_000
 """How long a node uses a table's description before it reads it again."""
 SETTLING_MS: Final = 2 * DESCRIPTION_LEASE_MS
 """After this time, all nodes use a changed description."""
+RESOLVE_MS: Final = 5_000
+"""How long a node tries to learn the outcome of a write that got no answer, before it replies with a 500."""
 LISTED_ITEMS_MAX: Final = 250
 """Items that are decoded in one turn of the event loop."""
 ITEM_BYTES_PER_PAGE_BYTE: Final = 16

@@ -26,7 +26,9 @@ _JSON_TYPES: Final = {
     **{"L": list, "M": dict, "BOOL": bool, "NULL": bool},  # noqa: PIE800
 }
 TYPES: Final = tuple(_JSON_TYPES)
-TOO_DEEP: Final = "Nesting Levels have exceeded supported limits"
+TOO_DEEP: Final = (
+    "Nesting Levels have exceeded supported limits: Attributes in the item have nested levels beyond supported limit"
+)
 _EMPTY_SETS: Final = {
     "SS": "An string set  may not be empty",
     "NS": "An number set  may not be empty",
@@ -54,15 +56,18 @@ def malformed(found: object, expected: type) -> TableError:
     return TableError("SerializationException", message)
 
 
+def check_name(name: str) -> None:
+    """Raises `TableError`."""
+    if not name:
+        raise invalid_parameter("Empty attribute name")
+    if 4 * len(name) > ATTRIBUTE_NAME_BYTES_MAX and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
+        raise invalid_parameter(f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes")
+
+
 def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
     """The canonical form of an item or map from a request. Raises `TableError`."""
     for name in given:
-        if not name:
-            raise invalid_parameter("Empty attribute name")
-        if 4 * len(name) > ATTRIBUTE_NAME_BYTES_MAX and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
-            raise invalid_parameter(
-                f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes"
-            )
+        check_name(name)
     return {name: checked(value, depth) for name, value in given.items()}
 
 

@@ -32,6 +32,7 @@ _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20
 _BUCKET_PAUSE_MS: Final = 200
+_CUT_OFF: Final = Failure("unavailable", "this node cannot reach a majority of the members")
 
 
 class _Lease(NamedTuple):
@@ -91,12 +92,19 @@ class Catalog:
         if not self.node.serves:
             raise Failed(NOT_SERVING)
         if not self.node.bucket_properties(bucket).serialised:
+            if self._is_cut_off():
+                raise Failed(_CUT_OFF)
             return None
         table = await load(session, (bucket, DESCRIPTION_KEY), _TABLES)
         if table is None or table.bucket == bucket:
             return table
         # The bucket was imported or restored under another name.
         return replace(table, name=bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+
+    def _is_cut_off(self) -> bool:
+        """True if the unreachable members are a majority. They may have created tables that this node's ring lacks."""
+        members = self.node.ring().members
+        return 2 * sum([self.node.reachable(member.number) for member in members]) < len(members)
 
     def buckets(self) -> list[bytes]:
         """Those that may hold a table."""
@@ -107,6 +115,8 @@ class Catalog:
 
     async def all(self, session: Session) -> list[Table]:
         """The tables that the user may read, by name."""
+        if self._is_cut_off():
+            raise Failed(_CUT_OFF)
         buckets = [bucket for bucket in self.buckets() if session.account.reads(bucket)]
         tables = await for_each(session, buckets, lambda bucket: self.read(session, bucket))
         return sorted([table for table in tables if table is not None], key=lambda table: table.name)

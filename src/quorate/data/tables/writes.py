@@ -107,6 +107,7 @@ async def write_all(
     session: Session, catalog: Catalog, writes: Sequence[Write], token: Token | None = None
 ) -> list[Written] | None:
     """Do all writes, of different items, or none. None: the token shows that they were done. Raises `TableError`."""
+    session.resolve_ms = limits.RESOLVE_MS
     if token is not None:
         await catalog.prepare_bucket(session, TOKEN_BUCKET)
     for _ in range(_ATTEMPTS):

@@ -2,7 +2,8 @@
 
 A request arrives with a bucket's name, and continues with the stored bucket. If that is retired while the request is
 under way, a read starts again in the live one. So does a write that has done nothing yet. A write that may have been
-stored ends as unknown: repeating it could bring back a value that was deleted with its bucket.
+stored ends as unknown: repeating it could bring back a value that was deleted with its bucket. A write to one
+of DynamoDB's tables never starts again: it would put an item of the deleted table into the next one of that name.
 
 The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
 
@@ -23,6 +24,7 @@ from quorate.core.keyspace import bucket_name, is_same_key, key_hash, split_stor
 from quorate.core.record import Context
 from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetRequest, PutRequest
+from quorate.core.tables import BUCKET_PREFIX
 from quorate.core.transactions import COMMIT, GUARD, PREPARE, RESERVE, is_ordinary
 
 if TYPE_CHECKING:
@@ -70,11 +72,15 @@ class LiveBuckets:
         if not table.is_retired(request.bucket):
             return self._with_own_context(request), reply
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
-        if may_be_done or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
+        is_table = request.bucket.startswith(BUCKET_PREFIX)
+        stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
+        if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
             reply(Failure("unavailable", RETIRED))
             return None
         live = replace(request, bucket=table.live(request.bucket))
-        return self._with_own_context(live), partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+        if not is_table:
+            reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+        return self._with_own_context(live), reply
 
     def read_only_refusal(self, stored: bytes, step: Step | None) -> Failure | None:
         """A load may write to a read-only bucket, and a transaction may read it or finish in it."""
@@ -97,6 +103,8 @@ class LiveBuckets:
             reply(result)
         elif isinstance(request, GetRequest):
             self._coordinator.get(request, reply)
+        elif request.bucket.startswith(BUCKET_PREFIX):
+            reply(result)
         else:
             self._coordinator.put(request, reply)
 

@@ -63,8 +63,8 @@ def test_a_stream_has_the_writes_of_all_nodes_once_it_is_enabled_and_ends_when_d
     cluster.create()
     cluster.ask("PutItem", 2, Item=item(pk="before"))
     arn = cluster.ask("UpdateTable", **stream())["TableDescription"]["LatestStreamArn"]
-    cluster.until(lambda: cluster.ask("DescribeTable")["Table"]["TableStatus"] == "ACTIVE")
     cluster.ask("PutItem", 2, Item=item(pk="during"))
+    assert cluster.ask("DescribeTable")["Table"]["TableStatus"] == "ACTIVE"
     cluster.ask("UpdateTable", StreamSpecification={"StreamEnabled": False})
     cluster.world.run(2_000)
     cluster.ask("PutItem", 2, Item=item(pk="after"))

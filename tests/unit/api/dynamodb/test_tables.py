@@ -46,6 +46,27 @@ def test_a_batch_that_waits_while_its_table_is_deleted_leaves_nothing_in_the_nex
     assert cluster.items() == [item(pk="b")]
 
 
+def test_writes_that_race_the_deletion_of_a_table_are_not_in_the_next(cluster: TableCluster) -> None:
+    cluster.create()
+    for _ in ("the bucket's first generation", "a later one"):
+        replies = [cluster.send("DeleteTable", {"TableName": TABLE})]
+        for number in range(90):
+            request = {"TableName": TABLE, "Item": item(pk=str(number)), "Key": item(pk=f"u{number}")}
+            replies += [cluster.send(operation, request, 1 + number % 3) for operation in ("PutItem", "UpdateItem")]
+            cluster.world.run(0.5)
+        cluster.until(lambda: all(replies))  # noqa: B023
+        cluster.create()
+        assert cluster.items() == []
+
+
+def test_a_node_that_is_cut_off_does_not_claim_that_a_table_is_absent(cluster: TableCluster) -> None:
+    cluster.cut(3, 1)
+    cluster.cut(3, 2)
+    for operation in ("DescribeTable", "Scan", "ListTables"):
+        with pytest.raises(Refused, match="ServiceUnavailable"):
+            cluster.ask(operation, 3)
+
+
 def test_tables_are_created_at_the_same_time_and_each_only_once(cluster: TableCluster) -> None:
     names = ["a" * 254 + "x", "a" * 254 + "y", "abc"]
     replies = [cluster.send("CreateTable", definition(TableName=name), node) for name in names for node in (1, 2, 3)]
@@ -103,6 +124,7 @@ def test_tags_and_protection_are_kept(cluster: TableCluster) -> None:
         {"GlobalSecondaryIndexes": [index("some", "pk", projection="INCLUDE")]},
         {"StreamSpecification": {"StreamEnabled": True}},
         {"SSESpecification": {"Enabled": True}},
+        {"SSESpecification": {"Enabled": False, "KMSMasterKeyId": "key"}},
         {"ResourcePolicy": "{}"},
     ],
 )

@@ -74,3 +74,10 @@ def test_a_batch_returns_the_items_that_have_no_majority() -> None:
     read = cluster.ask("BatchGetItem", node, RequestItems={TABLE: {"Keys": keys}})
     assert read["UnprocessedKeys"][TABLE]["Keys"] == left
     assert read["Responses"][TABLE] == [key for key in keys if key not in left] != []
+
+
+def test_a_repeated_transaction_is_billed_as_a_read_of_its_items(shared: TableCluster) -> None:
+    shared.ask("PutItem", Item=item(pk="large", text="x" * 9_000))
+    request = {"TransactItems": [add("large", 1)], "ClientRequestToken": "billed", "ReturnConsumedCapacity": "TOTAL"}
+    assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["WriteCapacityUnits"] == 18
+    assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["ReadCapacityUnits"] == 6

@@ -8,7 +8,18 @@ from typing import Any, Final, TypeVar
 
 from quorate.core.tables import limits
 from quorate.core.tables.errors import TableError, invalid
-from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, checked, comparable, kind_of
+from quorate.core.tables.values import (
+    SCALARS,
+    SETS,
+    TYPES,
+    Value,
+    check_name,
+    checked,
+    comparable,
+    item_size,
+    kind_of,
+    text_size,
+)
 from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
 from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path, Placeholder
@@ -53,6 +64,7 @@ class Bindings:
         for key, name in self._names.items():
             if not name:
                 raise invalid(f"ExpressionAttributeNames contains invalid value: Empty attribute name for key {key}")
+            check_name(name)
         for key, value in (values or {}).items():
             try:
                 self._values[key] = checked(value)
@@ -60,6 +72,9 @@ class Bindings:
                 if error.kind != "ValidationException":
                     raise
                 raise invalid(f"ExpressionAttributeValues contains invalid value: {error} for key {key}") from None
+        size = item_size(self._values) + sum([len(key) + text_size(name) for key, name in self._names.items()])
+        if size > limits.SUBSTITUTED_BYTES_MAX:
+            raise invalid("Combined size of ExpressionAttributeNames and ExpressionAttributeValues exceeds max size")
 
     def condition(self, parameter: str, text: str) -> Node:
         return _named(parameter, lambda: self._condition(syntax.parse_condition(text)))
