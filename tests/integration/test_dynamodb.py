@@ -63,6 +63,9 @@ def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Clust
     pages = other.get_paginator("scan").paginate(TableName=table.name, PaginationConfig={"PageSize": 7})
     assert [page["Count"] for page in pages] == [7, 7, 7, 7, 2]
     assert len(records(shared_cluster, table.latest_stream_arn)) == 30
+    other.meta.events.register_first("needs-retry", lambda attempts, **_: 0 if attempts == 1 else None)  # A lost reply.
+    reply = other.update_item(**add("p", 1, Key=item(pk="p", sk=0), ReturnValues="UPDATED_NEW")["Update"])
+    assert (reply["ResponseMetadata"]["RetryAttempts"], reply["Attributes"]) == (1, item(n=1))
     table.delete()
     table.wait_until_not_exists()
 

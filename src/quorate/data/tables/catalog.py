@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.core import steps
 from quorate.core.store import Admin, Failure, Store
-from quorate.core.tables import BUCKET_PREFIX, limits
+from quorate.core.tables import BUCKET_PREFIX, TOKEN_BUCKET, limits
 from quorate.core.tables.errors import TableError, invalid, not_found
 from quorate.core.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.failures import NOT_SERVING
@@ -26,8 +26,6 @@ from quorate.data.session import Failed, Session
 from quorate.data.tables import indexes
 from quorate.data.tables.storage import load, store, transact
 
-TOKEN_BUCKET: Final = b"dynamodb"
-"""Holds the tokens of recent transactions, of all tables."""
 _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.core.store import Failure
-from quorate.core.tables import limits
+from quorate.core.tables import TOKEN_BUCKET, limits
 from quorate.core.tables.errors import TableError, invalid, not_found
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item, item_size
@@ -21,7 +21,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Failed, Session
 from quorate.data.tables import streams
-from quorate.data.tables.catalog import TOKEN_BUCKET, Catalog
+from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Action, Node
 from quorate.data.tables.expressions.updates import TOO_LARGE, updated

@@ -9,6 +9,9 @@ A change of `conflicts` needs every member, and takes a plan (`core.conversion`)
 level 1 or beside another plan, an empty bucket changes with the next version. A change to `conflicts=none` is reported
 as done only when every member has confirmed it.
 
+An empty bucket for DynamoDB's tables gets `conflicts=none` from a majority. A member that is away cannot hold a write
+of that API, which writes only to `conflicts=none` buckets, and it uses no table until it has the new ring.
+
 Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
 refused by the name of that plan.
 """
@@ -35,6 +38,7 @@ from quorate.core.ring.succession import (
     with_changes,
 )
 from quorate.core.store import Admin, Failure
+from quorate.core.tables import is_for_tables
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, answers, pause, run
 from quorate.node.ports import Ports
@@ -128,7 +132,7 @@ class BucketChanges:
         """The reply for a change that is decided, once the other members know it."""
         if not converts or not self._view.bucket(bucket).serialised:
             await known_everywhere(self._ports, self._view, self._peers, self._view.version)
-        elif lagging := await self._lagging(ends_ms):
+        elif lagging := await self._lagging(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
             return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
         decided = self._view.metadata.buckets.properties(bucket)
@@ -136,12 +140,14 @@ class BucketChanges:
             return Failure("unknown", "the change was decided, and has been taken back or changed again since")
         return Admin(self.document(bucket))
 
-    async def _lagging(self, ends_ms: float) -> list[str]:
+    async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
         """Wait until every member uses this node's ring, and name those that do not in time.
 
         A member that has not heard of `conflicts=none` would run a MULTI without isolation.
         """
         version, clock, members = self._view.version, self._ports.clock, list(self._view.other_numbers)
+        if is_for_tables(bucket):
+            members = [member for member in members if self._peers.usable(member)]
         ends_ms = max(ends_ms, clock.monotonic_ms() + CONFIRMATION_MS_MIN)
         while True:
             found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
@@ -167,9 +173,14 @@ class BucketChanges:
         while True:
             found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
             suffices = found.empty is not None or self._view.metadata.level >= CONVERSION_LEVEL
-            if (suffices and not found.absent) or self._ports.clock.monotonic_ms() >= ends_ms:
+            if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
             await pause(self._ports, ASK_TIMEOUT_MS)
+
+    def _needed(self, bucket: bytes, found: Survey) -> list[int]:
+        """The members that did not answer, unless `conflicts` can change without them."""
+        is_new_table = is_for_tables(bucket) and not self._view.bucket(bucket).serialised
+        return [] if is_new_table and found.empty and self._view.metadata.level >= CONVERSION_LEVEL else found.absent
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
         """Why `conflicts` cannot change now, with the way out."""
@@ -179,7 +190,7 @@ class BucketChanges:
         if present.level < CONVERSION_LEVEL and not found.empty:
             text = f"changing conflicts of a bucket that may hold data needs feature level {CONVERSION_LEVEL}"
             return Failure("caller", f"{text}. Upgrade all nodes, run `quorate level raise`, and repeat the command")
-        if not found.absent:
+        if not self._needed(bucket, found):
             return None
         # Even if the bucket looks empty: one member can hold a write with w=1, or a lost proposal.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
@@ -271,7 +282,7 @@ def _following(
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
     # A plan is better for an empty bucket too: its first write may have arrived since the survey.
-    if found.empty and (present.level < CONVERSION_LEVEL or present.ring.transition is not None):
+    if found.empty and (found.absent or present.level < CONVERSION_LEVEL or present.ring.transition is not None):
         return with_buckets(present, table)
     return converting(present, table, bucket)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from quorate.core.store import PutRequest
 from quorate.core.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 
@@ -57,6 +58,28 @@ def test_writes_that_race_the_deletion_of_a_table_are_not_in_the_next(cluster: T
         cluster.until(lambda: all(replies))  # noqa: B023
         cluster.create()
         assert cluster.items() == []
+
+
+@pytest.mark.parametrize("more", [{"size": 3}, {"size": 6, "regions": ("eu", "us")}])
+def test_a_table_is_created_and_deleted_while_a_member_is_down(more: Any) -> None:
+    cluster = TableCluster(**more)
+    cluster.kill(3)
+    cluster.create()
+    cluster.ask("DeleteTable", 2)
+    cluster.create()
+    items = [item(pk=key) for key in "abcdef"]
+    cluster.ask("TransactWriteItems", 2, TransactItems=[{"Put": {"TableName": TABLE, "Item": one}} for one in items])
+    cluster.come_back(3)
+    cluster.world.run(1_000)
+    cluster.kill(1)
+    assert [cluster.ask("GetItem", 3, Key=one)["Item"] for one in items] == items
+
+
+def test_a_bucket_that_holds_keys_needs_every_member_to_become_a_table(cluster: TableCluster) -> None:
+    cluster.call(lambda reply: cluster.nodes[1].put(PutRequest(f"dynamodb.{TABLE}".encode(), b"k", b"v"), reply))
+    cluster.kill(3)
+    with pytest.raises(Refused, match="needs every member"):
+        cluster.create()
 
 
 def test_a_node_that_is_cut_off_does_not_claim_that_a_table_is_absent(cluster: TableCluster) -> None:
