@@ -45,7 +45,8 @@ async def transact_write_items(call: Call, request: Document) -> Document:
         if results is not None:
             meter.write(write.table, results[at])
         elif meter.is_wanted:
-            meter.read_item(write.table, await load(call.session, write.key, ITEMS), consistent=True)
+            stored = await load(call.session, write.key, ITEMS)
+            meter.read_item(write.table, stored, consistent=True)
     metrics = collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
     return meter.of_all() | ({"ItemCollectionMetrics": metrics} if metrics else {})
 
