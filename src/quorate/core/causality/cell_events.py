@@ -206,7 +206,9 @@ class CellEvent:
         kept: list[Cell] = []
         ended: Cell | None = None
         if not self.cleared and has_names(self._record.cells):
-            for cell in cells_of(self._record.cells, EXPIRY):
+            for cell in lifetime_cells(self._record.cells):
+                if cell.name != EXPIRY:
+                    continue
                 if isinstance(cell.value, int) and (cell.value < 0 or self._is_level_1_rest()):
                     continue
                 if not self.found.lives or cell.time < self.found.since:

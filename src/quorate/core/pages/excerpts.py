@@ -192,11 +192,12 @@ class RecordWrite:
         so. Raises `PagesMissing`."""
         self._pages, self._changes, self._fanout = pages, changes, fanout if rules.level > 1 else 0
         self._excerpt = None
+        actor, time, now_ms = event
         if record is not None and is_paged(record):
-            self._excerpt = Excerpt(pages, [record], changes, event[0], event[2], rules)
-            self.cells = CellWrite(self._excerpt.records[0], *event, rules, -1, self._excerpt.beside)
+            self._excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
+            self.cells = CellWrite(self._excerpt.records[0], actor, time, now_ms, rules, -1, self._excerpt.beside)
         else:
-            self.cells = CellWrite(record, *event, rules, size_bytes, (0, 0) if self._fanout else None)
+            self.cells = CellWrite(record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None)
 
     def result(self) -> Record:
         """Raises `PagesMissing`, `CallerError`."""

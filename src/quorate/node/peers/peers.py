@@ -118,7 +118,12 @@ class Peers:
     def patience_ms(self, members: Iterable[int]) -> float:
         """For how long answers of all `members` may be under way, for their distance alone; 0: all are near."""
         distant = self.detector.distant
-        return max([distant.get(member, 0.0) for member in members], default=0.0) if distant else 0.0
+        longest_ms = 0.0
+        if distant:
+            for member in members:
+                if member in distant:
+                    longest_ms = max(longest_ms, distant[member])
+        return longest_ms
 
     def send(self, member: int, message: Message) -> bool:
         """False: there is no connection that takes it."""

@@ -210,7 +210,10 @@ class CellOperation:
         coordinator.store_and_send(operation, home, marker, replaced)
 
     def _w(self) -> int:
-        return max([one.w for one in self._requests])
+        w = 0
+        for one in self._requests:
+            w = max(w, one.w)
+        return w
 
     def _edits(self, previous_digest: int, body: bytes) -> tuple[Edit, ...]:
         """What has changed since the record that this node still holds, if that is less than `body`."""
