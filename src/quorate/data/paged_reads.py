@@ -6,15 +6,15 @@ from one moment. A replica has the pages itself, and other nodes fetch those tha
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
 from quorate.core import steps
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.core.pages.layout import paged_in, roots_of
 from quorate.core.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.core.pages.page_set import PagesMissing
@@ -24,6 +24,8 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 
 T = TypeVar("T")
+
+_REMOVED_MIN: Final = 256
 
 
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
@@ -45,11 +47,66 @@ async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
             raise Failed(failure)
 
 
-async def look(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
-    """What `reader` finds in the collection that a get has `found`, paged or not."""
+def members_in(session: Session, key: Key, found: GetResult) -> Members:
+    """Of the collection that a get has `found`, paged or not. Read them with `fetching`."""
     if found.collection is None or not found.collection.is_paged:
-        return reader(Members(() if found.collection is None else found.collection.cells))
-    return await fetching(session.store, partial(reader, members(session.store, key, found.collection)))
+        return Members(() if found.collection is None else found.collection.cells)
+    return members(session.store, key, found.collection)
+
+
+async def look(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
+    """What `reader` finds in the collection that a get has `found`."""
+    if found.collection is None or not found.collection.is_paged:
+        return reader(members_in(session, key, found))
+    return await fetching(session.store, partial(reader, members_in(session, key, found)))
+
+
+async def in_parts(
+    session: Session,
+    span: range,
+    step: int,
+    read: Callable[[int, int], Sequence[T]],
+    size_of: Callable[[Sequence[T]], int],
+) -> list[T]:
+    """All that `read(begin, end)` gives for `span`. Other requests run after each `step` members."""
+    found: list[T] = []
+    size_bytes = 0
+    for begin in span[::step]:
+        if begin > span.start:
+            await session.pause()
+        part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
+        if len(span) > step:  # A single part is bounded by its reader.
+            size_bytes += size_of(part)
+        if size_bytes > COLLECTION_READ_BYTES_MAX:
+            raise CallerError(TOO_MUCH)
+        found += part
+    return found
+
+
+def if_one_write(
+    spans: Sequence[range], step: int, read: Callable[[int, int], Sequence[T]], size_of: Callable[[Sequence[T]], int]
+) -> list[T] | None:
+    """The members in `spans`, unless one write cannot hold them. Raises `PagesMissing`."""
+    if sum(map(len, spans)) > CELLS_MAX:
+        return None
+    found: list[T] = []
+    size_bytes = 0
+    for span in spans:
+        for begin in span[::step]:
+            try:
+                part = read(begin, min(begin + step, span.stop))
+            except CallerError:  # They are too large even for one read.
+                return None
+            found += part
+            size_bytes += size_of(part)
+            if size_bytes > CELLS_BYTES_MAX:
+                return None
+    return found
+
+
+def is_cheaper_to_rewrite(removed: int, size: int) -> bool:
+    """True if deleting a collection and writing the members that stay costs less than removing the others."""
+    return removed > CELLS_MAX or removed > max(_REMOVED_MIN, size - removed)
 
 
 def size_in_pages(found: GetResult) -> int:

@@ -62,6 +62,13 @@ async def look(
     return await paged_reads.look(session, key, found, reader)
 
 
+async def members_of(session: Session, key: Key, kinds: bytes) -> Members:
+    """For a read of several steps, each with `paged_reads.fetching`. All steps see the same version."""
+    found = await session.get(key)
+    check_type(found, kinds)
+    return paged_reads.members_in(session, key, found)
+
+
 async def read(session: Session, key: Key, kinds: bytes) -> Cells:
     """All cells. Prefer `look`."""
     return await _all_cells(session, key, await session.get(key), kinds)
@@ -217,6 +224,15 @@ async def replace(session: Session, key: Key, kind: bytes, members: Sequence[Mem
         raise CallerError(f"one command writes at most {CELLS_MAX} members, and the result has {len(members)}")
     await change(session, key, [*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members]])
     return len(members)
+
+
+async def rewrite(session: Session, key: Key, kept: Iterable[tuple[bytes, CellValue]]) -> None:
+    """In a transaction: remove all cells except these, which are given by name. The lifetime stays."""
+    changes = [Change(ASSIGN, name, value) for name, value in kept]
+    expiry_ms = (await session.get(key)).own_expiry_ms
+    if changes and expiry_ms != BUCKET:
+        changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
+    await session.put(PutRequest(*key, changes=(*DELETE, *changes)))
 
 
 async def change(session: Session, key: Key, changes: Sequence[Change], expiry_ms: int = BUCKET) -> Outcomes:

@@ -11,18 +11,18 @@ A negative index counts from the end. A range includes both ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorate.core.cells import EXPIRY, LIST, LIST_MIDDLE
-from quorate.core.changes import ASSIGN, DELETE, REMOVE, Change
+from quorate.core.cells import LIST, LIST_MIDDLE
+from quorate.core.changes import ASSIGN, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX, CHANGES_MAX
 from quorate.core.pages.members import Members
-from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Cell, Cells
 from quorate.core.store import PutRequest
+from quorate.data import paged_reads
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
@@ -32,6 +32,7 @@ from quorate.data.types import cells
 T = TypeVar("T")
 
 _PLACES_PER_MS: Final = 1 << 16
+_SEARCHED_FIRST: Final = 32
 
 
 async def length(session: Session, key: Key) -> int:
@@ -44,21 +45,40 @@ async def get(session: Session, key: Key, index: int) -> bytes | None:
 
 
 async def elements(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
-    found = await _look(session, key, lambda members: members.slice(*_bounds(members, first, last)))
-    return [_element(cell) for cell in found]
+    members, size = await _open(session, key)
+
+    def read(begin: int, end: int) -> list[bytes]:
+        return [_element(cell) for cell in members.slice(begin, end)]
+
+    return await paged_reads.in_parts(
+        session, _span(size, first, last), members.chunk_members(), read, lambda part: sum(map(len, part))
+    )
 
 
 async def positions(
     session: Session, key: Key, element: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
     """Up to `found_max` indexes of `element` among the first or last `compared_max` elements. 0: no limit."""
+    return [index for index, _ in await _search(session, key, element, backwards, found_max, compared_max)]
 
-    def reader(members: Members) -> list[int]:
-        indexes = range(len(members))[:: -1 if backwards else 1][: compared_max or None]
-        pairs = zip(indexes, members.each(backwards), strict=False)
-        return _first((index for index, cell in pairs if cell.value == element), found_max)
 
-    return await _look(session, key, reader)
+async def _search(
+    session: Session, key: Key, element: bytes, backwards: bool, found_max: int, compared_max: int = 0
+) -> list[tuple[int, bytes]]:
+    """As `positions`, with the name of each cell. It reads no further than it must, and lets other requests run."""
+    members, size = await _open(session, key)
+    found: list[tuple[int, bytes]] = []
+    done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
+    while done < most and len(found) < (found_max or size):
+        if done >= members.chunk_members():
+            await session.pause()
+        step = min(step, members.chunk_members(), most - done)
+        begin = size - done - step if backwards else done
+        part = await paged_reads.fetching(session.store, partial(members.slice, begin, begin + step))
+        equal = [(index, cell.name) for index, cell in enumerate(part, begin) if cell.value == element]
+        found += reversed(equal) if backwards else equal
+        done, step = done + step, 2 * step
+    return found[: found_max or size]
 
 
 @read_modify_write
@@ -102,47 +122,40 @@ async def assign(session: Session, key: Key, index: int, element: bytes) -> None
 async def trim(session: Session, key: Key, first: int, last: int) -> None:
     """Keep only a range."""
 
-    def reader(members: Members) -> list[Change]:
-        (begin, end), size = _bounds(members, first, last), len(members)
-        if size - (end - begin) <= CELLS_MAX:
-            return _removed(members.slice(0, begin) + members.slice(end, size))
-        _check_count(end - begin)
-        return [*DELETE, *[Change(ASSIGN, cell.name, _element(cell)) for cell in members.slice(begin, end)]]
-
-    changes = await _look(session, key, reader)
-    if len(changes) > 1 and changes[0] == DELETE[0]:  # What stays is written again, so its lifetime must be too.
-        expiry_ms = (await session.get(key)).own_expiry_ms
-        changes += [Change(ASSIGN, EXPIRY, expiry_ms)] if expiry_ms >= 0 else []
-    await _write(session, key, changes)
+    members, size = await _open(session, key)
+    kept = _span(size, first, last)
+    if paged_reads.is_cheaper_to_rewrite(size - len(kept), size):
+        read = partial(paged_reads.if_one_write, [kept], members.chunk_members(), members.slice, _size_of)
+        rest = await paged_reads.fetching(session.store, read)
+        if rest is not None:
+            await cells.rewrite(session, key, [(cell.name, _element(cell)) for cell in rest])
+            return
+    _check_count(size - len(kept))
+    gone = await paged_reads.fetching(
+        session.store, lambda: members.slice(0, kept.start) + members.slice(kept.stop, size)
+    )
+    await _write(session, key, _removed(gone))
 
 
 @read_modify_write
 async def remove(session: Session, key: Key, element: bytes, count: int) -> int:
     """Remove `count` equal elements: from the end if it is negative, and all if it is 0. Returns how many."""
-
-    def reader(members: Members) -> list[Change]:
-        equal = (Change(REMOVE, cell.name) for cell in members.each(count < 0) if cell.value == element)
-        return _first(equal, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
-
-    changes = await _look(session, key, reader)
-    _check_count(len(changes))
-    await _write(session, key, changes)
-    return len(changes)
+    found = await _search(session, key, element, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
+    _check_count(len(found))
+    await _write(session, key, [Change(REMOVE, name) for _, name in found])
+    return len(found)
 
 
 @read_modify_write
 async def insert(session: Session, key: Key, pivot: bytes, element: bytes, after: bool) -> int:
     """Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
-
-    def reader(members: Members) -> tuple[int, list[Change]]:
-        at = next((at for at, cell in enumerate(members.each()) if cell.value == pivot), None)
-        if at is None:
-            return -1 if members else 0, []
-        return len(members) + 1, _inserted(members, at + after, element)
-
-    size, changes = await _look(session, key, reader)
-    await _write(session, key, changes)
-    return size
+    found = await _search(session, key, pivot, False, 1)
+    size = await length(session, key)
+    if not found:
+        return -1 if size else 0
+    at = found[0][0] + after
+    await _write(session, key, await _look(session, key, lambda members: _inserted(members, at, element)))
+    return size + 1
 
 
 def _inserted(members: Members, at: int, element: bytes) -> list[Change]:
@@ -206,6 +219,13 @@ async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T
     return await cells.look(session, key, LIST, reader)
 
 
+async def _open(session: Session, key: Key) -> tuple[Members, int]:
+    """As `cells.members_of`, with the length."""
+    require_order(session, [key])
+    members = await cells.members_of(session, key, LIST)
+    return members, await paged_reads.fetching(session.store, partial(len, members))
+
+
 async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Cell], int]:
     """Up to `count` elements, from one end inwards, and the length. In a transaction, it does not copy the others."""
     found = () if session.workspace is None else session.workspace.edited_cells(key)
@@ -226,8 +246,8 @@ def _check_count(count: int) -> None:
         raise CallerError(f"one command changes at most {CELLS_MAX} elements, and this one would change more")
 
 
-def _first(found: Iterator[T], count: int) -> list[T]:
-    return list(islice(found, min(count, COUNT_MAX) or None))
+def _size_of(found: Sequence[Cell]) -> int:
+    return sum([len(cell.name) + len(_element(cell)) for cell in found])
 
 
 def _at(members: Members, index: int) -> Cells:
@@ -240,9 +260,9 @@ async def _write(session: Session, key: Key, changes: list[Change]) -> None:
         await session.put(PutRequest(*key, changes=tuple(changes)))
 
 
-def _bounds(found: Members, first: int, last: int) -> tuple[int, int]:
-    begin = max(0, first + len(found) if first < 0 else first)
-    return begin, max(begin, min(len(found), (last + len(found) if last < 0 else last) + 1))
+def _span(size: int, first: int, last: int) -> range:
+    begin = max(0, first + size if first < 0 else first)
+    return range(begin, max(begin, min(size, (last + size if last < 0 else last) + 1)))
 
 
 def _place(cell: Cell) -> int:

@@ -14,8 +14,10 @@ from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
 from quorate.core.changes import ADDED, ALWAYS, CHANGED
 from quorate.core.errors import CallerError
 from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX
+from quorate.core.pages.layout import SCORE_BYTES
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
+from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
@@ -162,8 +164,38 @@ async def _to_write(session: Session, key: Key, chosen: Range) -> list[Entry]:
     return await look(session, key, reader, before_write=True)
 
 
+async def entries_in(session: Session, key: Key, chosen: Range) -> list[Entry]:
+    """Other requests run while a long range is read."""
+    members = await cells.members_of(session, key, SORTED_SET)
+    found = _sorted(session, key, members)
+    span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
+    entries = await paged_reads.in_parts(session, span, members.chunk_members(), _reader(found, chosen), _size_of)
+    return entries[::-1] if chosen.reverse else entries
+
+
+def _reader(found: SortedSet, chosen: Range) -> Callable[[int, int], list[Entry]]:
+    return found.by_name if isinstance(chosen, Between) and chosen.by_name else found.by_rank
+
+
+def _size_of(entries: Sequence[Entry]) -> int:
+    return sum([len(member) + SCORE_BYTES for _, member in entries])
+
+
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
+    def rest_if_cheaper(members: Members) -> tuple[int, list[Entry] | None]:
+        found = _sorted(session, key, members)
+        span, size = chosen.span(found), len(found)
+        if not paged_reads.is_cheaper_to_rewrite(len(span), size):
+            return 0, None
+        rest = [range(span.start), range(span.stop, size)]
+        return len(span), paged_reads.if_one_write(rest, members.chunk_members(), _reader(found, chosen), _size_of)
+
+    if session.workspace is not None:  # Elsewhere, a rewrite would remove what others have added meanwhile.
+        removed, rest = await cells.look(session, key, SORTED_SET, rest_if_cheaper)
+        if rest is not None:
+            await cells.rewrite(session, key, [(SORTED_SET + member, score) for member, score in _members(rest)])
+            return removed
     entries = await _to_write(session, key, chosen)
     return await remove(session, key, [member for _, member in entries]) if entries else 0
 
