@@ -69,6 +69,8 @@ class Session:
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
         """Set inside a transaction, where it is also the `store`."""
+        self.in_script = False
+        """Lua has called the command, and cannot wait."""
         self.has_written = False
         self.progress = ""
         """Describes the part that is done, for the error if the command fails now."""
@@ -177,12 +179,9 @@ class Session:
         return _checked(answer)
 
     async def pause(self, delay_ms: float = 0) -> None:
-        """Let other requests run. Does nothing inside a transaction, whose body may be a script."""
-        if self.workspace is None:
-            await self.yield_loop(delay_ms)
-
-    async def yield_loop(self, delay_ms: float = 0) -> None:
-        """The same, also inside a transaction. Its copies do not change meanwhile."""
+        """Let other requests run, unless this is a command of a script. A transaction's copies stay as they are."""
+        if self.in_script:
+            return
         scheduler = self.database.scheduler
 
         def start(resume: Callable[[None], None]) -> None:

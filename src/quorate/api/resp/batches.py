@@ -249,7 +249,7 @@ class _Batch:
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
                     raise CallerError("the connection is closed, maybe for lack of memory")
                 if clock.monotonic_ms() > turn_ends_ms:
-                    await call.yield_loop()
+                    await call.pause()
                     turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
 
         failure = await call.outcome(atomically(call, part.keys, body, self._watched))

@@ -35,12 +35,13 @@ class ScriptCalls:
         self._call.resp3 = resp3
         connection = self._call.connection
         selected, connection.database = connection.database, self._database
+        self._call.in_script = True
         try:
             return self._run(arguments)
         except CallerError as error:
             return replies.caller_error(error)
         finally:
-            connection.database = selected
+            connection.database, self._call.in_script = selected, False
 
     def _run(self, arguments: list[bytes]) -> bytes:
         call = self._call
@@ -93,7 +94,7 @@ def _keys(call: Call, text: bytes) -> bytes:
     """A script cannot wait, so the runner lists the names between two runs."""
     assert call.workspace is not None
     pattern, outside = KeyPattern(text, call.connection.database), call.fork()
-    outside.store, outside.workspace = call.database.store, None
+    outside.store, outside.workspace, outside.in_script = call.database.store, None, False
     names = call.workspace.listing(
         (call.account.name, call.connection.database, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
     )
