@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.core.ports import Space
-from quorate.core.store import Failure, PutResult
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.node.serving.write_holds import WAIT_MS_MAX
 from quorate.server.runtime.write_backlog import FENCE_AT, SLOW_DOWN_AT, limit_writes
 from tests.regressions.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster
@@ -25,12 +27,27 @@ def test_the_backlog_reaches_the_fence_before_rocksdb_delays_writes() -> None:
             assert data.property_int_value("rocksdb.actual-delayed-write-rate") == 0
 
 
+def test_writes_without_a_deadline_wait_for_the_disk_but_not_for_ever() -> None:
+    cluster = SmallCluster(1)
+    node, replies = cluster.nodes[1], []
+    limit_writes(node, SLOW_DOWN_AT)
+    node.put(PutRequest(b"b", b"early", b"v"), replies.append)
+    cluster.world.run(WAIT_MS_MAX)
+    node.put(PutRequest(b"b", b"late", b"v"), replies.append)
+    limit_writes(node, SLOW_DOWN_AT)
+    assert [reply.kind for reply in replies] == ["overloaded"]
+    limit_writes(node, 0.0)
+    cluster.world.run(100)
+    assert isinstance(replies[1], PutResult)
+    assert (cluster.values(1, b"early"), cluster.values(1, b"late")) == ([], [b"v"])
+
+
 def test_writes_are_refused_while_the_disk_is_behind() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     cluster.put(1, b"k", b"v")
     limit_writes(node, SLOW_DOWN_AT)
-    refused = cluster.put(1, b"k", b"refused")
+    refused = cluster.call(partial(node.put, PutRequest(b"b", b"k", b"refused", timeout_ms=1_000)))
     assert isinstance(refused, Failure) and refused.kind == "overloaded" and not node.fence.reason
     limit_writes(node, FENCE_AT)
     before = cluster.bodies(b"other")

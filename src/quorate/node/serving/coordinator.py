@@ -270,11 +270,12 @@ class Coordinator:
         w = request.w or bucket.w
         refusal = self._refusal("w", w, bucket.n_max)
         if self.write_holds.until_ms:
+            if refusal is None and not remaining_ms and self.write_holds.delays(self.put, request, reply):
+                return
             refusal = refusal or self.write_holds.refusal(request.bucket)
         if bucket.read_only:
             refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request.step)
-        if bucket.converting:
-            w = max(w, bucket.w)
+        w = max(w, bucket.w) if bucket.converting else w
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
             limit = self.ports.options.value_bytes_max
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
