@@ -60,6 +60,7 @@ def points(page: Page) -> int:
 
 
 def take_all(page: Page, folder: Path | None) -> None:
+    page.driver.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
     page.open()
     page.fill("locate-bucket", "carts")
     page.fill("locate-key", "alice")

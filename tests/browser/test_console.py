@@ -152,6 +152,20 @@ def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Pag
     page.check_conduct(BUSY)
 
 
+def test_a_key_is_created_and_items_of_tables_are_only_shown(page: Page, client: Any) -> None:
+    client.set("dynamodb.orders:item", '{"id": {"S": "a"}}')
+    page.open_key("dynamodb.orders", "item")
+    page.until(lambda: page.texts("#data-tables .name") == ["orders"], "the table is listed")
+    assert (page.texts("#entry pre"), page.all("#save, #entry-delete")) == (['{"id": {"S": "a"}}'], [])
+    page.open("data/notes")
+    page.click("key-new")
+    page.fill("new-key", "..")
+    page.fill("value", "hello")
+    page.click("save")
+    page.until(lambda: page.text("entry-key") == "..", "the new key is shown")
+    assert client.get("notes:..") == b"hello"
+
+
 def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
     page.open("buckets")
     page.fill("bucket-name", "sessions")

@@ -245,9 +245,10 @@ class HttpListener(web.Server):
         return response
 
     def _log_slow(self, request: web.BaseRequest, duration_ms: float) -> None:
-        """Only requests for keys are logged, without their bodies."""
+        """Requests for keys are logged without their bodies. The console's listings are left out."""
         target = request.headers.get("X-Amz-Target") or request.raw_path
-        if "X-Amz-Target" in request.headers or (target.startswith("/v1/buckets/") and target.count("/") > 3):
+        on_keys = target.startswith("/v1/buckets/") and target.count("/") > 3 and "/entries?" not in target
+        if on_keys or "X-Amz-Target" in request.headers:
             arguments = [part.encode(errors="backslashreplace") for part in ("HTTP", request.method, target)]
             address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
             log = self.command_log

@@ -22,7 +22,7 @@ export function addChart(parent, { title, format, series, least = 1, binary = fa
   const plot = new uPlot({
     width: 300, height: HEIGHT, padding: [10, 14, 0, 0],
     cursor: { y: false, drag: { x: false }, sync: { key: "history" } },
-    legend: { markers: { width: 0, fill: (_, column) => colour(series[column - 1]?.colour) } },
+    legend: { markers: { width: 0 } },
     scales: { x: { range: () => span }, y: { range: (_, low, high) => [0, Math.max(least, 1.15 * (high ?? 0))] } },
     axes: [
       { ...axis, size: 26, space: 56, incrs: [60, 120, 300, 600, 900, 1800], grid: { show: false }, values: (_, ticks) => ticks.map(minute) },
@@ -32,6 +32,7 @@ export function addChart(parent, { title, format, series, least = 1, binary = fa
       label: one.label, value, width: 1.75, points: { show: false }, stroke: () => colour(one.colour), fill: () => `${colour(one.colour)}14`,
     }))],
   }, [[], ...series.map(() => [])], figure);
+  figure.querySelectorAll(".u-series:not(:first-child)").forEach((row, index) => row.style.setProperty("--hue", `var(--${series[index].colour})`));
   new ResizeObserver(() => figure.clientWidth && requestAnimationFrame(() => plot.setSize({ width: figure.clientWidth, height: HEIGHT }))).observe(figure);
   charts.push(plot);
   return (times, columns, wanted) => {

@@ -81,11 +81,15 @@ export function confirmed(question, subject) {
   const dialog = byId("confirm");
   byId("confirm-title").textContent = question;
   byId("confirm-subject").textContent = subject;
-  byId("confirm-yes").onclick = () => dialog.close("yes");
-  byId("confirm-no").onclick = () => dialog.close();
-  dialog.returnValue = "";
   dialog.showModal();
-  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
+  return new Promise((resolve) => {
+    const answer = (yes) => () => {
+      dialog.close();
+      resolve(yes);
+    };
+    byId("confirm-yes").onclick = answer(true);
+    byId("confirm-no").onclick = dialog.oncancel = answer(false);
+  });
 }
 
 /** Say how something went, for eyes and for screen readers. */

@@ -44,6 +44,7 @@ class LargeKeys:
         self._found: dict[bytes, KeySummary] = {}
         """By storage key."""
         self._floor_bytes = 0
+        self._reach: list[int] = []
         self._searching = self._stopped = False
         self._search_due_ms = self._check_due_ms = 0.0
         self.searched = 0.0
@@ -55,7 +56,10 @@ class LargeKeys:
     async def largest(self) -> list[LargeKey]:
         """The largest keys that are known, with their present sizes. Begins a search if one is due."""
         now_ms = self._ports.clock.monotonic_ms()
-        if not self._searching and now_ms >= self._search_due_ms and self._view.serves:
+        # Other members in reach give this node other partitions to search.
+        reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
+        if not self._searching and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
+            self._reach = reach
             run(self._search(), lambda _: None)
         if now_ms >= self._check_due_ms:
             self._check_due_ms = now_ms + CHECK_VALID_MS

@@ -123,3 +123,10 @@ def test_any_node_finds_the_hot_and_large_keys_of_all() -> None:
     cluster.delete(1, b"key59", None)
     cluster.world.run(3_000)
     assert [one.key for one in cluster.call(reports[3].top).large_keys[:2]] == ["new", "key58"]
+
+    first, asked, _ = cluster.preference_list(b"key58")[0]
+    cluster.kill(first)
+    for _round in range(2):
+        cluster.world.run(3_000)
+        top = cluster.call(reports[asked].top)
+    assert "key58" in [one.key for one in top.large_keys], "another replica takes over the search"
