@@ -110,7 +110,7 @@ class Node:
         """`PeerHandler.on_message`, without a step in between."""
         rings.on_message = self.on_message
         self.incarnations = Incarnations(ports, view, peers, rings, storage, filling, self.on_disk_failed)
-        self.replica = Replica(ports, fence, view, rings, storage, filling)
+        self.replica = Replica(ports, fence, view, rings, storage, filling, peers.usable)
         self.coordinator = Coordinator(ports, fence, view, peers, load, rings, storage, filling)
         self.introductions = Introductions(ports, view, peers, self._state, self.on_introduced)
         self.newcomers = Newcomers(ports, rings, peers.dispatch, self.introductions.begin)

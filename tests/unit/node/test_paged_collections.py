@@ -201,6 +201,24 @@ def test_both_sides_of_a_partition_keep_their_changes():
     assert [held_fields(cluster, node) for node in (first, second, third)] == [58] * 3
 
 
+def test_a_fallback_copies_a_very_large_collection_only_if_writes_need_it():
+    cluster = cluster_of("siblings", 5, fanout=32)
+    (first, second, third), fallbacks = cluster.preference_list(b"k")
+    redis = client(cluster, first)
+    for begin in (0, 45):
+        assert redis.call("HSET", "b:k", *fields(range(begin, begin + 45), "v" * 100_000)) == 45
+    cluster.world.run(50)
+    cluster.kill(third)
+    assert redis.call("HSET", "b:k", "one is down", 1) == 1
+    cluster.world.run(500)
+    assert not any(pages_of(cluster, node) for node in fallbacks)
+    cluster.kill(second)
+    assert redis.call("HSET", "b:k", "two are down", 1) == 1
+    cluster.come_back(second, third)
+    cluster.run_until(lambda: not any(cluster.hints().values()), "the hints are delivered")
+    assert [held_fields(cluster, node) for node in (second, third)] == [92, 92]
+
+
 @both_kinds
 def test_pages_move_with_their_record_and_leave_with_it(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 4)

@@ -84,13 +84,21 @@ class Replica:
     """Handlers of Write, Read and Scan."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, rings: RingKeeper, storage: Storage, filling: Filling
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+        is_usable: Callable[[int], bool],
     ) -> None:
         self._fence = fence
         self._rings = rings
         self._view = view
         self._storage = storage
         self._filling = filling
+        self._is_usable = is_usable
         self._partitions = view.ring.partitions
         self._engine = ports.engine
         self._send = ports.transport.send
@@ -219,11 +227,13 @@ class Replica:
             self._send(member, WriteReply(message.id, Status.FENCED))
 
     def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
-        """Raises `Overloaded` rather than copy a very large collection for one hint. The coordinator then keeps it."""
+        """Raises `Overloaded` rather than copy a very large collection without need. The coordinator keeps the hint."""
         missing = self._storage.pages.lacking(message.key, message.body)
         if missing is None:
             return False
-        if paged_bytes(record) > CELLS_BYTES_MAX:
+        reached = sum([self._is_usable(one) for one in self._view.placement_of(message.key).replicas])
+        is_needed = reached < self._view.bucket_of(message.key).w
+        if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else CELLS_BYTES_MAX):
             raise Overloaded("the collection is too large for a hint at a fallback", 1_000)
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
