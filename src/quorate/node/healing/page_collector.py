@@ -158,7 +158,7 @@ class PageCollector:
             if not await self._mark(key, guard, marked):
                 return
             start = self._sweep(key, guard, marked, start)
-        lost = [page for page, found in marked.items() if not found and page not in guard.written]
+        lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
             await self._restore(key, lost)
 
@@ -195,7 +195,7 @@ class PageCollector:
                 self._store.discard_damaged(key, page)
             elif page in marked:
                 marked[page] = True
-            elif page not in guard.written:
+            elif page not in guard.added:
                 self._store.remove(key, page)
             size_bytes += len(encoded)
             if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:

@@ -46,12 +46,12 @@ _URGENT: Final = 1 << 62
 class Guard:
     """The pages of one key that were used since a collection of its pages began."""
 
-    __slots__ = ("roots", "written")
+    __slots__ = ("added", "roots")
 
     def __init__(self, roots: Iterable[bytes]) -> None:
         self.roots = dict.fromkeys(roots)
         """These stay, with all pages below them."""
-        self.written: set[bytes] = set()
+        self.added: set[bytes] = set()
         """These stay. Each page below them was written too, or belongs to one of `roots`."""
 
 
@@ -137,7 +137,7 @@ class PageStore:
         if self._commits.get(page_key(key, root)) is None:
             return False
         guard = self.guards.get(key)
-        if guard is not None and root not in guard.written:
+        if guard is not None and root not in guard.added:
             guard.roots[root] = None
         return True
 
@@ -236,7 +236,7 @@ class PageStore:
         self._commits.put(page_key(key, page), encoded, False, _ignore, None)
         guard = self.guards.get(key)
         if guard is not None:
-            guard.written.add(page)
+            guard.added.add(page)
         if key in self.written:
             self.written[key] += len(encoded)
             return
