@@ -168,6 +168,11 @@ def _shared_memory_name(path: Path) -> str:
     return f"/quorate-{hashlib.blake2b(os.fsencode(path.name), digest_size=10).hexdigest()}"
 
 
+def names_descriptor(path: Path) -> bool:
+    """True for a name of an open descriptor, such as /dev/stdin. No file can be created beside it."""
+    return str(path.parent) in ("/dev", "/dev/fd")
+
+
 def pass_as_files(contents: Sequence[bytes], read: Callable[..., object]) -> None:
     """Call `read` with one path for each of `contents`, for a library that accepts only paths. Raises `OSError`.
 

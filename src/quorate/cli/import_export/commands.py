@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 
 import click
 
+from quorate._platform import names_descriptor
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
@@ -126,7 +127,7 @@ def _import_rows(
 ) -> int:
     node, password, concurrency, patience_s, restart, journal_path, rejects_path = settings
     # A pipe has no folder for these files.
-    beside = file if file != STDIN and file.is_file() and str(file.parent) not in ("/dev", "/dev/fd") else Path("stdin")
+    beside = file if file != STDIN and file.is_file() and not names_descriptor(file) else Path("stdin")
     journal_path = journal_path or beside.with_name(beside.name + ".quorate-import")
     rejects_path = rejects_path or beside.with_name(beside.name + ".rejects.jsonl")
     name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
