@@ -21,6 +21,7 @@ from typing import Any, BinaryIO, Protocol
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 from quorate._compiled import COMPILED
 from quorate._process import settle_garbage_collector
@@ -36,6 +37,9 @@ hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=Non
 # A property that fails once in a hundred runs must be found by looking for it, not by whoever happens to run the tests:
 # `make test ARGS="tests/property --hypothesis-profile=explore"` looks.
 hypothesis.settings.load_profile("fixed")
+# Hypothesis also draws the constants of all imported modules. Its examples would then depend on the tests that ran
+# earlier in the same worker.
+providers._get_local_constants = lambda: providers._local_constants
 
 # Who starts the tests in the background may have them ignore Ctrl-C, and every process under test would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

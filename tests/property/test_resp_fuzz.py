@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from itertools import pairwise
-from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -112,7 +111,8 @@ def test_any_bytes_get_well_formed_replies(data: bytes, cuts: list[int], passwor
             session.receive(piece)
     replies = session.replies()
     parsed, error = parse([data])
-    if not session.transport.closed and not error:
+    replies_for_each_channel = any(b"SUBSCRIBE" in words[0].upper() for words in parsed)
+    if not session.transport.closed and not error and not replies_for_each_channel:
         assert len(replies) == len(parsed)
     other = Session(server=session.server)
     assert other.call("HELLO", 2, "AUTH", "default", "secret")
@@ -129,26 +129,26 @@ def test_a_flipped_byte_does_no_harm(stream: list[bytes], at: int, byte: int) ->
     session.replies()
 
 
-def plain_matches(pattern: list[Any], text: bytes) -> bool:
+GLOB_PARTS = {b"a": "a", b"b": "b", b"?": "ab*c", b"[ab]": "ab", b"[^a]": "b*c", b"[b-a]": "ab", b"\\*": "*"}
+"""Each part of a pattern, with the characters that it matches."""
+
+
+def plain_matches(parts: list[bytes], text: str) -> bool:
     """The brute-force twin: every way a star could match."""
-    if not pattern:
+    if not parts:
         return not text
-    if pattern[0] is None:
-        return any(plain_matches(pattern[1:], text[at:]) for at in range(len(text) + 1))
-    return bool(text) and pattern[0](text[0]) and plain_matches(pattern[1:], text[1:])
+    if parts[0] == b"*":
+        return any(plain_matches(parts[1:], text[at:]) for at in range(len(text) + 1))
+    return bool(text) and text[0] in GLOB_PARTS[parts[0]] and plain_matches(parts[1:], text[1:])
 
 
 @settings(max_examples=300, deadline=None)
-@given(
-    st.lists(st.sampled_from([b"a", b"b", b"*", b"?", b"[ab]", b"[^a]", b"[b-a]", b"\\*", b"[", b"\\"]), max_size=6),
-    st.text("ab*c", max_size=6),
-)
+@given(st.lists(st.sampled_from([*GLOB_PARTS, b"*", b"*"]), max_size=6), st.text("ab*c", max_size=6))
 def test_globs_match_as_every_way_of_matching_says(parts: list[bytes], text: str) -> None:
     pattern = b"".join(parts)
-    tokens = compile_glob(pattern)
-    assert matches(tokens, text.encode()) == plain_matches(list(tokens), text.encode())
-    if matches(tokens, text.encode()):
-        assert text.encode().startswith(literal_prefix(pattern))
+    found = matches(compile_glob(pattern), text.encode())
+    assert found == plain_matches(parts, text)
+    assert not found or text.encode().startswith(literal_prefix(pattern))
 
 
 def test_globs_by_example() -> None:

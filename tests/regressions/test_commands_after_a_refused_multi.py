@@ -38,9 +38,9 @@ def test_the_client_can_end_it_in_another_way(end: str) -> None:
 
 def test_what_was_meant_for_another_database_does_not_go_to_this_one() -> None:
     session = Session()
-    replies = pipelined(session, ("SELECT", "1"), ("SET", "k", "v"), ("SELECT", "0"), ("GET", "k"))
-    assert replies[0].startswith("ERR SELECT is not allowed")
-    assert replies[1].startswith("ERR 'SET' was not executed: another database than 0")
+    replies = pipelined(session, ("SELECT", "16"), ("SET", "k", "v"), ("SELECT", "0"), ("GET", "k"))
+    assert replies[0].startswith("ERR DB index is out of range")
+    assert replies[1].startswith("ERR 'SET' was not executed")
     assert replies[2:] == ["OK", "None"]
 
 
