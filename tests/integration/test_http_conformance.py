@@ -21,7 +21,7 @@ from quorate.api.http.openapi import openapi_document
 from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 EXAMPLES = 15
 """Of right requests, and of wrong ones, for each call."""

@@ -19,7 +19,7 @@ import pytest
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, Cluster, free_base_port
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 OPERATE: Final = Path(__file__).parents[2] / "docs" / "operate"
 PAGES: Final = sorted(OPERATE.glob("*.md"))

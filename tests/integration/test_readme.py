@@ -20,7 +20,7 @@ import pytest
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
 from tests.programs import need
 
-pytestmark = [pytest.mark.integration, pytest.mark.foreign]
+pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs" / "use").glob("*.md"))]

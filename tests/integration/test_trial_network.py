@@ -16,7 +16,7 @@ from quorate_testing.trials.ground import Skipped, command
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.regional_network import RegionalNetwork, parse_delays
 
-pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft", "tc")]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft", "tc"), pytest.mark.slow]
 
 PORT = 7000
 TRIES = 20

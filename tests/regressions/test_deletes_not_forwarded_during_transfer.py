@@ -19,6 +19,8 @@ from tests.unit.collecting import lose_hints
 from tests.unit.exchange_cluster import exchange, started
 from tests.unit.small_cluster import SmallCluster
 
+pytestmark = [pytest.mark.slow, pytest.mark.sources]
+
 KEY = b"k"
 STEPS_MAX = 2_000
 

@@ -17,6 +17,8 @@ from quorate_testing.sim.run import run
 from quorate_testing.sim.workers import LOST_IN_A_ROW_MAX, WorkerLost, Workers
 from tests.tools.worker_tasks import work
 
+pytestmark = [pytest.mark.slow, pytest.mark.sources]
+
 OPTIONS = SimOptions(seconds=2, nodes=3, clients=2)
 LIMIT_S = 60.0
 

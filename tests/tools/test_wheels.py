@@ -14,6 +14,8 @@ from zipfile import ZipFile
 
 import pytest
 
+pytestmark = [pytest.mark.slow, pytest.mark.sources]
+
 ROOT: Final = Path(__file__).parents[2]
 BUILD: Final = "import build_backend; build_backend.build_wheel('dist')"
 NO_COMPILER: Final = "no-such-compiler"
