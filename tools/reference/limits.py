@@ -60,7 +60,7 @@ _REQUESTS: Final = (
      f"{_size(limits.UNAUTHENTICATED_BYTES_MAX)} before authentication."),
     ("Pipeline", f"{limits.PIPELINE_REQUESTS_MAX} requests in flight", "Further commands wait in the socket."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
-    ("Attempts to put back an undelivered element", _time(limits.PUT_BACK_MS_MAX),
+    ("Attempts to put back an undelivered element", _time(limits.ABANDONED_POP_MS_MAX),
      "If a blocked pop's client has left. The node then logs `could not put back an element`."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",

@@ -153,7 +153,11 @@ WATCH_TURN_MS: Final = 100
 WATCHES_MAX: Final = 100_000
 """Watches of blocked clients that one replica keeps. Further clients notice a write within `WATCH_RENEWAL_MS`."""
 PUT_BACK_MS_MAX: Final = 60_000
+"""How long a blocking pop, or its undoing, holds the key's lock while it tries to learn the outcome of its write."""
+ABANDONED_POP_MS_MAX: Final = 60 * 60 * 1000
 """How long a node tries to put back an element that a blocking pop could not deliver."""
+ABANDONED_POPS_MAX: Final = 10_000
+"""With more pops in flight than this, a node gives up after `PUT_BACK_MS_MAX`."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB
 CLIENT_OUTPUT_BYTES_LOW: Final = 1 * MIB
 CLIENT_CONNECTIONS_MAX: Final = 4096

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.core.limits import KIB
+from quorate.core.operations import FORGOTTEN
 from quorate.core.record_types import Receipt, Sender
 from quorate.core.store import Delivery, Failure, GetResult, PutRequest, PutResult
 
@@ -37,6 +38,11 @@ _TOO_LARGE: Final = b"\xc0"
 """Stands for the reply of a write that was done."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
 _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
+
+
+def is_final(failure: Failure) -> bool:
+    """True if no further repeat of the write can learn its outcome."""
+    return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
 
 
 class Receipts:

@@ -76,6 +76,8 @@ class Session:
         """Describes the part that is done, for the error if the command fails now."""
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
+        self.keeps_resolving: Callable[[], bool] = _never
+        """While this is true, a transaction on one key continues beyond `resolve_ms`, without the key's lock."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -195,6 +197,10 @@ class Session:
     def left_ms(self) -> int:
         """Of the time limit that the client has set; 0: it has set none."""
         return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
+
+
+def _never() -> bool:
+    return False
 
 
 def size_of(found: GetResult) -> int:

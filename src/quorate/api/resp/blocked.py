@@ -92,6 +92,7 @@ class BlockedClient:
         """The lines in which it has the turn. An attempt is for the first."""
         self._busy = False
         """An attempt is in flight, or its elements are neither delivered nor put back."""
+        self._busy_since_ms = 0.0
         self._waited = False
         self._timed_out = False
         self._failing_since_ms: float | None = None
@@ -159,11 +160,18 @@ class BlockedClient:
             self._refusal = self._null
         return not self._refusal
 
+    def _keeps_resolving(self) -> bool:
+        """Only this node can save an element that no client will receive, so it tries for much longer."""
+        server = self._server
+        in_time = server.clock.monotonic_ms() - self._busy_since_ms < limits.ABANDONED_POP_MS_MAX
+        return in_time and server.pops_in_flight <= limits.ABANDONED_POPS_MAX and not self._may_deliver()
+
     def _attempt(self, keys: list[Key]) -> None:
-        self._busy = True
+        self._busy, self._busy_since_ms = True, self._server.clock.monotonic_ms()
         self._server.pops_in_flight += 1
         call = self._call.fork()
         call.resolve_ms = 0 if self._request.wanted is None else limits.PUT_BACK_MS_MAX
+        call.keeps_resolving = self._keeps_resolving
         call.run(atomically(call, [*keys, *self._request.other_keys], partial(self._take, keys)), self._on_attempt)
 
     async def _take(self, keys: list[Key], call: Call) -> Taken | None:
@@ -244,7 +252,7 @@ class BlockedClient:
             return
         call = self._call.fork()
         call.account = EVERYTHING  # The user may have lost its rights since the pop.
-        call.resolve_ms = limits.PUT_BACK_MS_MAX
+        call.resolve_ms, call.keeps_resolving = limits.PUT_BACK_MS_MAX, self._keeps_resolving
         call.run(self._taken.undo(call, certain), self._on_put_back)
 
     def _on_put_back(self, failure: Failure | None) -> None:

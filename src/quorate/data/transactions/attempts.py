@@ -6,13 +6,13 @@ them (`node.transactions.gate`). The oldest ticket goes first, so every transact
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core import limits, steps
+from quorate.core import limits, receipts, steps
 from quorate.core.record import Context
 from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
@@ -26,8 +26,40 @@ _ATTEMPTS_MIN: Final = 3
 """Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
 _TICKET_RANDOM_BITS: Final = 20
 _REPEAT_AFTER_MS: Final = 100
+_REPEAT_LATE_AFTER_MS: Final = 1_000
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """More than the node makes by itself while it forwards one put."""
+
+
+def _repeated(request: PutRequest) -> PutRequest:
+    assert request.delivery is not None, "it has a label"
+    return replace(request, delivery=replace(request.delivery, attempt=request.delivery.attempt + _ATTEMPTS_PER_PUT))
+
+
+class UnresolvedPut:
+    """A labelled put whose outcome is still unknown. Its receipt stays until `resolve` ends."""
+
+    def __init__(self, session: Session, request: PutRequest, close: Callable[[], None], failure: Failure) -> None:
+        self._session = Session(session.database)  # The command that began the put may end first.
+        self._request = request
+        self._close = close
+        self._failure = failure
+
+    async def resolve(self, is_wanted: Callable[[], bool]) -> Failure | None:
+        """Repeat the put for as long as `is_wanted`. None: it is done."""
+        session, request = self._session, self._request
+        try:
+            while is_wanted():
+                await session.pause(_REPEAT_LATE_AFTER_MS)
+                request = _repeated(request)
+                result = await session.outcome(session.put(request))
+                if isinstance(result, PutResult):
+                    return None if result.done else _CONTENDED
+                if result.kind in ("caller", "wrong type") or receipts.is_final(result):
+                    break
+            return self._failure
+        finally:
+            self._close()
 
 
 class Attempts:
@@ -42,6 +74,8 @@ class Attempts:
         self._reserved: dict[Key, None] = {}
         self.transactions = session.database.store.transactions()
         self.lost_races = 0
+        self.unresolved: UnresolvedPut | None = None
+        """Set if `write_one` has run out of time. The caller must `resolve` it."""
 
     def begin(self) -> None:
         """Begin another attempt. Raises `Failed` if there have been enough."""
@@ -99,13 +133,14 @@ class Attempts:
         request, close = self.transactions.label(request)
         first = result = await session.fork().outcome(session.put(request))
         while isinstance(first, Failure) and first.kind == "unknown" and isinstance(result, Failure):
-            if clock.monotonic_ms() > ends_ms or result.kind in ("caller", "wrong type"):
+            if result.kind in ("caller", "wrong type"):
                 result = first
                 break
+            if clock.monotonic_ms() > ends_ms:
+                self.unresolved = UnresolvedPut(session, request, close, first)
+                raise Failed(first)
             await session.pause(_REPEAT_AFTER_MS)
-            assert request.delivery is not None, "it has a label"
-            delivery = replace(request.delivery, attempt=request.delivery.attempt + _ATTEMPTS_PER_PUT)
-            request = replace(request, delivery=delivery)
+            request = _repeated(request)
             result = await session.fork().outcome(session.put(request))
         close()
         if isinstance(result, Failure):

@@ -19,7 +19,7 @@ from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
-from quorate.data.transactions.attempts import Attempts
+from quorate.data.transactions.attempts import Attempts, UnresolvedPut
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.workspace import Fetched, Workspace
 
@@ -125,6 +125,9 @@ class _Batch:
         self._database = self._session.database
         self._began_ms = self._database.clock.monotonic_ms()
         self._attempts: Attempts
+        self._outcomes: list[Any] = []
+        self._after_commit: Sequence[Callable[[], object]] = ()
+        """Both are of the latest attempt to commit."""
         self._held_bytes = 0
         self._pause_ms = 0.0
         """How long the keys stay locked after the commit (`backoff`)."""
@@ -166,6 +169,7 @@ class _Batch:
                 await self._supply(workspace)
                 continue
             written_ms = self._database.clock.monotonic_ms()
+            self._outcomes, self._after_commit = outcomes, workspace.after_commit
             result = await commit(self._session, attempts, workspace)
             if attempts.transactions is None and isinstance(result, PutResult) and len(self._keys) == 1:
                 reads = None if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.
@@ -262,7 +266,9 @@ class _Batch:
         self._hold(-self._held_bytes)
         self._attempts.end()
         try:
-            if not isinstance(outcomes, Failure):
+            if isinstance(outcomes, Failure) and self._attempts.unresolved is not None:
+                self._resolve_late(self._attempts.unresolved, outcomes)
+            elif not isinstance(outcomes, Failure):
                 for transaction, outcome in zip(self._transactions, outcomes, strict=True):
                     if self._session.has_written and not isinstance(outcome, Failure):
                         transaction.session.has_written = True
@@ -279,6 +285,28 @@ class _Batch:
                 self._database.scheduler.call_later(self._pause_ms, self._unlock)
             else:
                 self._unlock()
+
+    def _resolve_late(self, put: UnresolvedPut, unknown: Failure) -> None:
+        """Transactions that need the outcome of the commit wait for it without the lock. The others end now."""
+        waiting = list(zip(self._transactions, self._outcomes, strict=True))
+
+        def is_wanted() -> bool:
+            asked = [(one, one[0].session.keeps_resolving()) for one in waiting]
+            waiting[:] = [one for one, waits in asked if waits]
+            for (transaction, _), waits in asked:
+                if not waits:
+                    self._reply(transaction, unknown)
+            return bool(waiting)
+
+        def end(failure: Failure | None) -> None:
+            for effect in self._after_commit if failure is None else ():
+                effect()
+            for transaction, outcome in waiting:
+                if failure is None and not isinstance(outcome, Failure):
+                    transaction.session.has_written = True
+                self._reply(transaction, failure or outcome)
+
+        steps.run(put.resolve(is_wanted), end)
 
     def _reply(self, transaction: _Transaction, outcome: Any) -> None:
         failed = isinstance(outcome, Failure | WatchedKeyChanged)

@@ -4,8 +4,8 @@ A list element returns to its place among the others. A member of a sorted set r
 added again. If the pop has emptied the key, the key gets its expiry back.
 
 Putting back is not idempotent: another client may take the element between two attempts. So its session must resolve
-unknown outcomes (`Session.resolve_ms`). If that fails too, as it does at feature level 1, the next attempt looks for
-the element first, because a repeated job is better than a lost one.
+unknown outcomes (`Session.resolve_ms`, `Session.keeps_resolving`). If that fails too, as it does at feature level 1,
+the next attempt looks for the element first, because a repeated job is better than a lost one.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
 async def _persistently(
     session: Session, keys: list[Key], undo: Callable[[Session, bool], Operation[None]], certain: bool
 ) -> Failure | None:
-    """Retries for `PUT_BACK_MS_MAX`, and returns the failure if that was not enough."""
+    """Retries for `PUT_BACK_MS_MAX`, and then while the session keeps resolving. Returns the last failure."""
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
 
@@ -144,7 +144,9 @@ async def _persistently(
 
     while True:
         failure = await session.outcome(atomically(session, keys, body))
-        if failure is None or failure.kind in ("caller", "wrong type") or clock.monotonic_ms() >= ends_ms:
+        if failure is None or failure.kind in ("caller", "wrong type"):
+            return failure
+        if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
             return failure
         certain = certain and failure.kind != "unknown"
         await session.pause(_RETRY_MS)

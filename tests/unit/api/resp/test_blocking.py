@@ -148,6 +148,39 @@ def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcom
     assert worker.replies() == [None] and content(other, pop) == []
 
 
+@pytest.mark.parametrize("lost", [1, 2], ids=["pop", "put back"])
+@pytest.mark.parametrize("outcome", ["done", "not done", "unavailable"])
+def test_an_element_is_delivered_once_after_a_long_outage(
+    lost: int, outcome: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3)
+    worker, neighbour, other = clients.client(), clients.client(), clients.client(2)
+    other.call("RPUSH", KEY, "job")
+    put, writes = clients.cluster.nodes[1].put, list[PutRequest]()
+    failure = Failure("unavailable" if outcome == "unavailable" else "unknown", "no quorum")
+
+    def unreliable(request: PutRequest, reply: Callable[[Any], None]) -> None:
+        writes.append(request)
+        worker.connection.eof_received()
+        if len(writes) < lost:
+            put(request, reply)
+        elif len(writes) == lost and outcome == "done":
+            put(request, lambda _: reply(failure))
+        else:
+            reply(failure)
+
+    monkeypatch.setattr(clients.cluster.nodes[1], "put", unreliable)
+    worker.send(POPS["blpop"])
+    worker.replies(limits.PUT_BACK_MS_MAX + 2_000)
+    assert neighbour.together(("MULTI",), ("EXISTS", KEY), ("EXEC",))[-1] in ([0], [1]), "the key is not locked"
+    delivered = [other.call("LPOP", KEY)]
+    monkeypatch.undo()
+    worker.replies(3_000)
+    delivered += [other.call("LPOP", KEY), other.call("LPOP", KEY)]
+    assert list(filter(None, delivered)) == [b"job"]
+    assert clients.servers[1].pops_in_flight == 0
+
+
 @pytest.mark.parametrize("done", [False, True])
 def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
     done: bool, monkeypatch: pytest.MonkeyPatch
