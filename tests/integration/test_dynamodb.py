@@ -112,6 +112,12 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
     assert refusal("any", "any") == "UnrecognizedClientException"
     assert refusal(key_id, "wrong") == "InvalidSignatureException"
     assert refusal(key_id, secret, "other") == "AccessDeniedException"
+    rotated = cluster.cli("secret", "rotate", "--password", "the cluster's password")
+    assert rotated.returncode == 0, rotated.stderr
+    assert refusal(key_id, secret) == "UnrecognizedClientException"
+    key = json.loads(user("access-key", "shop"))
+    key_id, secret = key["access_key_id"], key["secret_access_key"]
+    assert refusal(key_id, secret, "other") == "AccessDeniedException"
     user("delete", "shop")
     assert refusal(key_id, secret) == "UnrecognizedClientException"
 

@@ -34,6 +34,7 @@ import msgspec
 
 from quorate.api.audit import ACCEPTED, OLD_PASSWORD, Audit, host_of
 from quorate.core.ports import Clock, Scheduler
+from quorate.core.ring.secrets import ClusterSecret
 from quorate.core.users import (
     DEFAULT_USER,
     EVERYTHING,
@@ -113,6 +114,8 @@ class Logins:
     ) -> None:
         self.audit = audit
         self.users: Mapping[str, User] = {}
+        self.cluster_secrets: list[ClusterSecret] = []
+        """Access keys depend on them (`core.access_keys`). The newest is last."""
         self.on_change: list[Callable[[], None]] = []
         """Called when users have changed: each open connection has to be `renewed`."""
         self.initial = DEFAULT if password is None else None

@@ -2,7 +2,8 @@
 
 A signature can only be checked with its secret, and nodes store only hashes of passwords. So each stored hash yields
 one access key. The key is valid as long as its password, and is replaced in the same two steps. It reveals nothing
-about the password, and cannot be guessed from it: the hash has a random salt.
+about the password. Backups contain the hashes, so the key also depends on the cluster's membership key, which they
+lack. Rotating the cluster secret therefore replaces all access keys.
 
 Rejected: the password as the secret. Nodes would have to store it, and one captured request would allow fast guessing.
 """
@@ -13,6 +14,7 @@ import hmac
 from base64 import b32encode
 from typing import NamedTuple
 
+from quorate.core.ring.secrets import ClusterSecret
 from quorate.core.users import PasswordHash
 
 
@@ -21,8 +23,9 @@ class AccessKey(NamedTuple):
     secret: str
 
 
-def access_key(password: PasswordHash) -> AccessKey:
+def access_key(password: PasswordHash, cluster: ClusterSecret) -> AccessKey:
     def derived(purpose: bytes) -> str:
-        return b32encode(hmac.digest(password.salt + password.digest, purpose, "sha256")).decode()
+        message = purpose + password.salt + password.digest
+        return b32encode(hmac.digest(cluster.membership_key.encode(), message, "sha256")).decode()
 
     return AccessKey("QK" + derived(b"access key id")[:18], derived(b"secret access key")[:40])

@@ -11,6 +11,7 @@ import logging
 import zlib
 from collections.abc import Mapping
 from functools import partial
+from itertools import product
 from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
@@ -27,6 +28,7 @@ from quorate.api.http.problems import Problem
 from quorate.api.logins import Login
 from quorate.core import steps
 from quorate.core.access_keys import access_key
+from quorate.core.ring.secrets import ClusterSecret
 from quorate.core.tables.errors import TableError
 from quorate.core.tables.limits import REQUEST_BYTES_MAX
 from quorate.core.users import User
@@ -64,8 +66,9 @@ class Endpoint:
         self._retries = Retries()
         self._keeps_up = False
         self._users: Mapping[str, User] | None = None
+        self._secrets: list[ClusterSecret] = []
         self._keys: dict[str, tuple[str, bytes, str]] = {}
-        """Id of an access key → (user, salt of the password, secret), for `_users`."""
+        """Id of an access key → (user, salt of the password, secret), for `_users` and `_secrets`."""
 
     def keep_up(self) -> None:
         """Begin a round of background work, unless one is running."""
@@ -129,11 +132,11 @@ class Endpoint:
     def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
         """Whose key the request names, and that key's secret."""
         logins = self._server.logins
-        if logins.users is not self._users:
-            self._users, self._keys = logins.users, {}
+        if logins.users is not self._users or logins.cluster_secrets != self._secrets:
+            self._users, self._secrets, self._keys = logins.users, logins.cluster_secrets, {}
             for name, user in logins.users.items():
-                for password in user.passwords:
-                    key = access_key(password)
+                for password, cluster in product(user.passwords, self._secrets):
+                    key = access_key(password, cluster)
                     self._keys[key.id] = (name, password.salt, key.secret)
         name, salt, secret = self._keys.get(signature.key_id, ("", b"", ""))
         login = logins.login_with(name, salt)

@@ -80,6 +80,8 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: st
 
     Afterwards, update the configuration of the nodes. They need it to join, and to return after they have lost their
     disk. `quorate secret show` prints the new secret.
+
+    This also replaces all access keys for DynamoDB's API. `quorate user access-key` prints the new ones.
     """
     if now:
         check_answerable(yes, as_json)

@@ -144,6 +144,7 @@ def access_key_command(name: str, node: str, password: str | None, as_json: bool
     """Show the access key with which the user NAME signs requests to DynamoDB's API.
 
     Each password has its own key, which is valid as long as the password. This shows the key of the newest one.
+    `quorate secret rotate` replaces all keys.
     """
     with Link(node, password) as link:
         show_document(link.document("KV.USER", "ACCESSKEY", name), as_json, _print_access_key)

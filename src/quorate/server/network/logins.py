@@ -54,5 +54,10 @@ def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: st
     """Checks logins against the users in `node`'s ring, and the `password` of the user `default` (empty: none)."""
     audit = Audit(scheduler, node.count)
     logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run)
-    node.watch_ring(lambda _: logins.renew(node.view.metadata.users))
+
+    def on_ring(_: object) -> None:
+        logins.cluster_secrets = node.view.metadata.secrets
+        logins.renew(node.view.metadata.users)
+
+    node.watch_ring(on_ring)
     return logins

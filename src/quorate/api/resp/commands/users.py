@@ -45,10 +45,11 @@ def kv_user(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _access_key(connection: RespConnection, name: str) -> dict[str, str]:
-    user = connection.server.logins.users.get(name)
-    if user is None or not user.passwords:
+    logins = connection.server.logins
+    user = logins.users.get(name)
+    if user is None or not user.passwords or not logins.cluster_secrets:
         raise CallerError(f"only users that `quorate user set` has added have access keys, and '{name}' is none")
-    key = access_key(user.passwords[-1])
+    key = access_key(user.passwords[-1], logins.cluster_secrets[-1])
     return {"user": name, "access_key_id": key.id, "secret_access_key": key.secret}
 
 
