@@ -236,7 +236,7 @@ class FakeStore:
         context = context_of(record) if request.context is None else request.context
         now_ms = self.clock.wall_ms()
         self.data.time = max(self.data.time + 1, now_ms << 16, context.time + 1)
-        expiry_ms = now_ms + request.ttl_ms if request.ttl_ms > 0 else 0
+        expiry_ms = request.expiry_ms or (now_ms + request.ttl_ms if request.ttl_ms > 0 else 0)
         kind = TOMBSTONE if request.delete else VALUE
         record = update(
             record,

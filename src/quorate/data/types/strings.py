@@ -3,7 +3,7 @@
 Conditions need a `conflicts=none` bucket: elsewhere, two concurrent writers could both succeed. In an always-writable
 bucket, an operation that reads and then writes leaves a concurrent value as a sibling.
 
-`ttl_ms` is as in `lifetimes`.
+`ttl_ms` and `expiry_ms` are as in `lifetimes`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.core.changes import ALWAYS, ASSIGN, EXCHANGE, IF_ABSENT, IF_PRESENT, Change
 from quorate.core.errors import CallerError
@@ -19,7 +21,7 @@ from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.core.record import Sibling
 from quorate.core.store import GetResult, KeyStore, PutRequest
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET, expiry_after, string_put, ttl_until
+from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.session import Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
@@ -107,13 +109,13 @@ async def put_many_if_absent(session: Session, values: Mapping[Key, bytes]) -> b
 
 
 async def exchange(
-    session: Session, key: Key, value: bytes | None, ttl_ms: int = BUCKET, condition: int = ALWAYS
+    session: Session, key: Key, value: bytes | None, expiry_ms: int = BUCKET, condition: int = ALWAYS
 ) -> bytes | None:
     """Replace the string, or delete it if `value` is None. Returns the old value, also if the condition is not met."""
     _check(session, key, value or b"", condition != ALWAYS)
     changes = [Change(EXCHANGE, b"", value)]
-    if ttl_ms != BUCKET:
-        changes.append(Change(ASSIGN, EXPIRY, expiry_after(ttl_ms, session.now_ms())))
+    if expiry_ms != BUCKET:
+        changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
     result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
     if result.before is not None:
         return _value(session, result.before)
@@ -131,6 +133,11 @@ class SetOptions(NamedTuple):
     test: Test | None = None
     get: bool = False
     """Return the old value."""
+    expiry_ms: int = 0
+    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
+
+    def expiry(self, now_ms: int) -> int:
+        return self.expiry_ms or expiry_after(self.ttl_ms, now_ms)
 
 
 async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
@@ -139,7 +146,10 @@ async def put_with(session: Session, key: Key, value: bytes, options: SetOptions
     if options.test is not None or (options.keep_lifetime and options.condition != IF_ABSENT):
         return await _put_after_read(session, key, value, options)
     if options.get:
-        return await exchange(session, key, value, options.ttl_ms, options.condition)
+        return await exchange(session, key, value, options.expiry(session.now_ms()), options.condition)
+    if options.expiry_ms:
+        request = string_put(key, value, "", options.expiry_ms, session.now_ms())
+        return (await session.put(replace(request, condition=options.condition))).done
     return await put(session, key, value, options.ttl_ms, options.condition)
 
 
@@ -150,9 +160,9 @@ async def _put_after_read(session: Session, key: Key, value: bytes, options: Set
     if (options.condition == IF_PRESENT and not found.found) or (options.test and not options.test(old)):
         return old if options.get else False
     now_ms = session.now_ms()
-    expiry_ms = found.own_expiry_ms if options.keep_lifetime else expiry_after(options.ttl_ms, now_ms)
+    expiry_ms = found.own_expiry_ms if options.keep_lifetime else options.expiry(now_ms)
     if options.get:
-        return await exchange(session, key, value, ttl_until(expiry_ms, now_ms))
+        return await exchange(session, key, value, expiry_ms)
     return (await session.put(string_put(key, value, "", expiry_ms, now_ms))).done
 
 

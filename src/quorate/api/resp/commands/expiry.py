@@ -51,6 +51,12 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
 
 
+def expiry_of(options: dict[bytes, Any], now_ms: int) -> int:
+    """The Unix milliseconds that EXAT or PXAT ask for, or 0. A time in the past counts as the next millisecond."""
+    expiry_ms: int = options.get(b"PXAT", 0) or 1000 * options.get(b"EXAT", 0)
+    return max(expiry_ms, now_ms + 1) if expiry_ms else 0
+
+
 def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
     """`shown(expiry_ms, now_ms)` is the reply for a key that expires."""
 
@@ -93,11 +99,12 @@ async def persist(call: Call, arguments: list[bytes]) -> bytes:
 
 async def getex(call: Call, arguments: list[bytes]) -> bytes:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
-    now_ms = call.now_ms()
-    ttl_ms, key = ttl_of(parse_options(arguments, 2, _GETEX_OPTIONS), now_ms), call.key(arguments[1])
+    now_ms, options = call.now_ms(), parse_options(arguments, 2, _GETEX_OPTIONS)
+    ttl_ms, key = ttl_of(options, now_ms), call.key(arguments[1])
     if ttl_ms == BUCKET:
         return replies.optional(await strings.get(call, key), call.resp3)
-    return replies.optional(await expiry.get_and_change(call, key, expiry_after(ttl_ms, now_ms)), call.resp3)
+    expiry_ms = expiry_of(options, now_ms) or expiry_after(ttl_ms, now_ms)
+    return replies.optional(await expiry.get_and_change(call, key, expiry_ms), call.resp3)
 
 
 _ttl: Final = _lifetime(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)

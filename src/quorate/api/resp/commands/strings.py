@@ -11,7 +11,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.expiry import invalid_time, lifetime_options, ttl_of
+from quorate.api.resp.commands.expiry import expiry_of, invalid_time, lifetime_options, ttl_of
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT
@@ -52,12 +52,13 @@ def _digest(value: bytes | None) -> bytes | None:
 async def set_(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
     options = parse_options(arguments, 3, _SET_OPTIONS)
-    ttl_ms = ttl_of(options, call.now_ms())
+    now_ms = call.now_ms()
+    ttl_ms, expiry_ms = ttl_of(options, now_ms), expiry_of(options, now_ms)
     given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} exclude each other")
     condition = _CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
-    chosen = strings.SetOptions(ttl_ms, b"KEEPTTL" in options, condition, _test(options), b"GET" in options)
+    chosen = strings.SetOptions(ttl_ms, b"KEEPTTL" in options, condition, _test(options), b"GET" in options, expiry_ms)
     result = await strings.put_with(call, key, arguments[2], chosen)
     return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
 

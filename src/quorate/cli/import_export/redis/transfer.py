@@ -132,7 +132,10 @@ def _replacing(content: Content, persist: bool) -> Iterator[Command]:
     key, expiry = content.key, b"%d" % content.expires_ms
     first = next(content.commands, None)
     if first is not None and first[0] == b"SET":
-        yield (*first, b"PXAT", expiry) if content.expires_ms else first
+        if content.expires_ms:
+            yield (*first, b"PXAT", expiry)
+            return
+        yield first
     else:
         yield b"DEL", key
         if first is None:
@@ -140,7 +143,7 @@ def _replacing(content: Content, persist: bool) -> Iterator[Command]:
         yield first
         yield from content.commands
     if content.expires_ms:
-        yield b"PEXPIREAT", key, expiry  # Also after SET, whose expiry is late by the time that the write takes.
+        yield b"PEXPIREAT", key, expiry
     elif persist:
         yield b"PERSIST", key
 
