@@ -248,7 +248,9 @@ class Node:
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
-        return self.storage.pages.of(storage_key(partition, self.view.bucket_generations.live(bucket), key))
+        table = self.view.bucket_generations
+        stored = table.live(bucket_name(bucket)) if table.is_retired(bucket) else bucket  # As for a get.
+        return self.storage.pages.of(storage_key(partition, stored, key))
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         self.page_transfer.read(missing, reply)
