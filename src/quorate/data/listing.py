@@ -6,7 +6,7 @@ They go through the keys page by page, follow changes of the user's rights, and 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from math import inf
 from typing import Final, NamedTuple
 
@@ -17,6 +17,7 @@ from quorate.core.store import Failure, PutRequest
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
+from quorate.data.tables import protection
 from quorate.data.types import generic
 
 Drop = Callable[[list[bytes]], Awaitable[bool]]
@@ -154,12 +155,16 @@ async def _delete(session: Session, key: tuple[bytes, bytes]) -> None:
             return
 
 
-async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None) -> Flushed:
+async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, named: Iterable[bytes] = ()) -> Flushed:
     """Delete all keys of a database, or of all, that the user may write, except read-only ones. The pattern is `*`.
 
     A bucket that turns out to be large is deleted as a whole. Small ones are not: that takes a new version of the ring,
     which needs all members and slows the next write of every `conflicts=none` key.
+
+    `named`: the buckets that have properties of their own. Nothing is deleted if one holds a protected table.
     """
+    reached = [bucket for bucket in named if pattern.lists(bucket) and _is_writable(session, bucket)]
+    await protection.check_deletion(session, reached)
     deleted, dropped = 0, list[bytes]()
     seen: Counter[bytes] = Counter()
     pages = _Pages(session, pattern, to_write=True)

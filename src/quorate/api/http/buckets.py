@@ -30,6 +30,7 @@ from quorate.core.causality.context import encode_context
 from quorate.core.keyspace import check_tag
 from quorate.core.store import Failure, KeysRequest
 from quorate.data import paged_reads
+from quorate.data.tables import protection
 from quorate.data.typed_values import siblings_of
 
 
@@ -54,6 +55,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
 
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
+    await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
     await ask(call.store.delete_buckets, [call.path["bucket"]], refused="refused")
     return _bucket_answer(call)
 
@@ -83,6 +85,7 @@ async def _change(call: Call, bucket: bytes) -> None:
     }
     if not texts:
         raise Problem("bad-request", 'name a property to change, such as {"n": 3}')
+    await call.perform(lambda session: protection.check_properties(session, bucket, texts))
     await ask(call.store.set_bucket, bucket, texts)
 
 

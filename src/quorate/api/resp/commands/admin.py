@@ -12,6 +12,7 @@ import msgspec
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option, prefix
 from quorate.api.resp import first_release, replies
+from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, direct
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.core.buckets import DEFAULTS
@@ -19,6 +20,7 @@ from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.store import KeysPage, KeysRequest
+from quorate.data.tables import protection
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -132,7 +134,9 @@ def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes
         if name in changes:
             raise CallerError(f"property '{name[:32]}' is given twice")
         changes[name] = value
-    store.set_bucket(bucket, changes, connection.pending_reply().tell)
+    call = Call(connection)
+    change = call.pending.unless_failed(lambda _: store.set_bucket(bucket, changes, call.pending.tell))
+    call.run(protection.check_properties(call, bucket, changes), change)
 
 
 def kv_repair(connection: RespConnection, arguments: list[bytes]) -> None:

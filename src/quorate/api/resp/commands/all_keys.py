@@ -101,7 +101,8 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
     connection, user = call.connection, call.account.name
     pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
-    deleted = await call.outcome(listing.delete_all(call, pattern, partial(_drop, call)))
+    named = connection.server.store.buckets()
+    deleted = await call.outcome(listing.delete_all(call, pattern, partial(_drop, call), named))
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
         result += ", and the buckets " + ", ".join([replies.shown(name or b"*") for name in deleted.buckets])

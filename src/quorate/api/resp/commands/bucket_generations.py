@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.arguments import Convert, cursor, integer, integer_option
 from quorate.api.bucket_sizes import readable_sizes
 from quorate.api.resp import replies
+from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.options import parse_options
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
@@ -14,6 +15,7 @@ from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.ranges import COUNT_MAX
 from quorate.core.store import BucketGenerationStep
+from quorate.data.tables import protection
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -55,7 +57,9 @@ def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.DROP bucket`"""
     check_bucket_name(arguments[1])
-    connection.store.delete_buckets([arguments[1]], connection.pending_reply().tell)
+    call, buckets = Call(connection), [arguments[1]]
+    delete = call.pending.unless_failed(lambda _: connection.store.delete_buckets(buckets, call.pending.tell))
+    call.run(protection.check_deletion(call, buckets), delete)
 
 
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -1,0 +1,55 @@
+"""Keeps commands on whole buckets from deleting a protected table, or from hiding any table.
+
+These checks prevent mistakes. They are not atomic with the command that follows them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from quorate.core.errors import CallerError
+from quorate.core.tables import BUCKET_PREFIX
+from quorate.core.tables.table import DESCRIPTION_KEY, Table
+from quorate.core.users import EVERYTHING
+from quorate.data.fan_out import for_each
+from quorate.data.session import Session
+
+_TABLES: Final = msgspec.json.Decoder(Table)
+
+
+async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
+    """Raises `CallerError` if one of these buckets holds a table with deletion protection."""
+    candidates = [bucket for bucket in buckets if bucket.startswith(BUCKET_PREFIX)]
+    if not candidates:
+        return
+    tables = await for_each(session, candidates, lambda bucket: _table_in(session, bucket))
+    for bucket, table in zip(candidates, tables, strict=True):
+        if table is not None and table.protected:
+            raise CallerError(f"{_holds(bucket)} with deletion protection. Disable that with UpdateTable first")
+
+
+async def check_properties(session: Session, bucket: bytes, changes: Mapping[str, str]) -> None:
+    """Raises `CallerError` if the changes would take `conflicts=none` from a table."""
+    hides = bucket.startswith(BUCKET_PREFIX) and changes.get("conflicts", "none").lower() != "none"
+    if hides and await _table_in(session, bucket) is not None:
+        raise CallerError(f"{_holds(bucket)}, which needs conflicts=none. Delete the table first")
+
+
+def _holds(bucket: bytes) -> str:
+    return f"bucket '{bucket.decode(errors='replace')}' holds a DynamoDB table"
+
+
+async def _table_in(session: Session, bucket: bytes) -> Table | None:
+    key = (bucket, DESCRIPTION_KEY)
+    if not session.is_register(key):
+        return None
+    reader = session.fork()
+    reader.account = EVERYTHING  # The check also holds for a user who may not read the table.
+    found = await reader.get(key)
+    try:
+        return _TABLES.decode(found.siblings[-1].value)
+    except (IndexError, ValueError, RecursionError):
+        return None  # Anything else under this key must not make the bucket impossible to delete.

@@ -1,0 +1,46 @@
+"""Commands on whole buckets respect tables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import hiredis
+import pytest
+
+from quorate.api.resp.server import RespServer
+from tests.unit.resp_session import Session, command
+from tests.unit.table_cluster import TableCluster, item
+
+BUCKET = "dynamodb.things"
+
+
+def call(cluster: TableCluster, *words: str) -> Any:
+    session = Session(server=RespServer(cluster.nodes[2], cluster.ports[2], cluster.ports[2]))
+    session.connection.data_received(command(*words))
+    cluster.until(lambda: session.transport.written)
+    return session.replies()[0]
+
+
+@pytest.mark.parametrize("words", [("KV.DROP", BUCKET), ("FLUSHALL",), ("FLUSHDB",)])
+def test_a_protected_table_is_not_deleted(cluster: TableCluster, words: tuple[str, ...]) -> None:
+    cluster.create(DeletionProtectionEnabled=True)
+    cluster.ask("PutItem", Item=item(pk="a"))
+    assert "deletion protection" in str(call(cluster, *words))
+    assert cluster.items() == [item(pk="a")]
+    cluster.ask("UpdateTable", DeletionProtectionEnabled=False)
+    assert not isinstance(call(cluster, *words), hiredis.ReplyError)
+    assert cluster.ask("ListTables")["TableNames"] == []
+
+
+def test_a_bucket_keeps_its_conflicts_while_it_holds_a_table(cluster: TableCluster) -> None:
+    cluster.create()
+    assert isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=default"), hiredis.ReplyError)
+    assert not isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=none", "durability=fsync"), hiredis.ReplyError)
+    cluster.ask("DeleteTable")
+    assert not isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=default"), hiredis.ReplyError)
+
+
+def test_another_value_in_place_of_a_description_does_not_protect_a_bucket(cluster: TableCluster) -> None:
+    cluster.create()
+    call(cluster, "SET", f"{BUCKET}:table", "text")
+    assert not isinstance(call(cluster, "KV.DROP", BUCKET), hiredis.ReplyError)
