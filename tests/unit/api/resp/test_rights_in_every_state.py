@@ -26,6 +26,7 @@ ON_BUCKETS: list[Words] = [
     *[("PSUBSCRIBE", pattern) for pattern in ("*", "payroll:*", "pay*", "\\payroll:*")],
     *[(name, "payroll:news", "text") for name in ("PUBLISH", "SPUBLISH")],
     ("KV.BUCKET", "payroll"),
+    ("KV.CHANGES", "payroll"),
     ("KV.INDEX", "LIST", "payroll"),
     ("KV.KEYS", "payroll"),
     ("KV.QUERY", "payroll", "salary"),
