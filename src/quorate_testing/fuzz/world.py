@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from quorate.core.activity import NodeHistory
 from quorate.core.buckets import BucketTable, copies_for
+from quorate.core.command_log import CommandLog
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.ring.create import create_ring
 from quorate.core.ring.metadata import ClusterMetadata, to_value
@@ -17,6 +19,7 @@ from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutRe
 from quorate.node.node import Node
 from quorate.node.options import NodeOptions
 from quorate.node.ports import Ports
+from quorate.node.reports.activity import ActivityReports
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.disk import Disk
@@ -81,6 +84,7 @@ class World:
             node = machine.node = Node(
                 ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.starts == 1
             )
+            ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))
             transport.attach(node)
             node.start(lambda: None)
 
