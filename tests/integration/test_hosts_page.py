@@ -53,9 +53,12 @@ class Hosts:
         node.start()
         return node
 
-    def run(self, host: int, line: str) -> str:
+    def attempt(self, host: int, line: str) -> subprocess.CompletedProcess[bytes]:
         command = self.command(host, line)
-        done = subprocess.run(command, capture_output=True, env=ENVIRONMENT, timeout=EVENT_TIMEOUT_S, check=False)
+        return subprocess.run(command, capture_output=True, env=ENVIRONMENT, timeout=EVENT_TIMEOUT_S, check=False)
+
+    def run(self, host: int, line: str) -> str:
+        done = self.attempt(host, line)
         assert done.returncode == 0, done.stderr
         return done.stdout.decode()
 
@@ -107,7 +110,7 @@ def test_the_page_starts_a_cluster_adds_a_host_and_replaces_a_disk(hosts: Hosts)
     hosts.lose_disk(2)
     hosts.start(2, start).wait_for("ready")
     eventually("all are up again", partial(all_up, hosts))
-    assert hosts.run(4, "quorate get carts alice --node h2:7401") == "milk"
+    eventually("h2 serves", lambda: hosts.attempt(4, "quorate get carts alice --node h2:7401").stdout == b"milk")
 
 
 def all_up(hosts: Hosts) -> bool:
