@@ -41,7 +41,7 @@ from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, 
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
 from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step
 from quorate.core.ring.ring import Ring
-from quorate.core.sums import counter_marks, counting_marks, marks_for, without_marked
+from quorate.core.sums import CONTEXT_SUMS_MAX, counter_marks, counting_marks, marks_for, totals_in, without_marked
 from quorate.core.transactions import Transactions
 from quorate.core.users import PasswordHash, UserChange
 
@@ -193,6 +193,8 @@ def got(record: Record | None, name: int, now_ms: int) -> GetResult:
         collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
         if collection.is_paged:
             collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
+        elif len(record.cells) <= CONTEXT_SUMS_MAX and (totals := totals_in(record.cells)):
+            return GetResult(replace(context_of(record, name), marks=totals), [], collection)
         return GetResult(context_of(record, name), [], collection)
     siblings = with_counter(found.siblings, cells)
     if found.since or siblings is not found.siblings or found.expiry_ms:
@@ -201,7 +203,7 @@ def got(record: Record | None, name: int, now_ms: int) -> GetResult:
 
 
 def counter_context(record: Record, name: int) -> Context:
-    """The context of `record`, with what it holds of a string's partial sums. Clients get no context of collections."""
+    """The context of `record`, with what it holds of a string's partial sums."""
     context = context_of(record, name)
     marks = counter_marks(record.cells) + tuple(marks_for(cells_of(record.cells, COUNTER)))
     return Context(context.clock, context.time, name, context.ended, marks) if marks else context

@@ -26,14 +26,17 @@ from typing import Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import COUNTER, EXPIRY, MARK, amount_in, cells_of
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.numbers import amount_of, total
 from quorate.core.ranges import FLOAT_MAX
-from quorate.core.record_types import Actor, Cell, Cells, Dot, Mark, Sum
+from quorate.core.record_types import Actor, Cell, Cells, Context, Dot, Mark, Sum
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
+CONTEXT_SUMS_MAX: Final = 100
+"""The context of a collection with more cells carries no totals. They would not fit into a token."""
 _MARK_BYTES: Final = 70
 """What a mark takes beside the name of its cell. All marks of a key together take at most `CELLS_BYTES_MAX`."""
 
@@ -151,6 +154,23 @@ def with_marks(before: Cells, kept: Cells, seen: tuple[Mark, ...], dot: Dot, tim
 def counter_marks(cells: Cells) -> tuple[Mark, ...]:
     """The resets of a string's sums. A context that covers these marks replaces them, so it has to carry them."""
     return tuple([mark for mark in marks_in(cells) if mark.reset and mark.name == COUNTER])
+
+
+def totals_in(cells: Cells) -> tuple[Mark, ...]:
+    """What the context of a collection carries, so that a write with it resets only the increments that were read."""
+    return tuple([mark for mark in marks_in(cells) if mark.reset] + marks_for(cells))
+
+
+def lacks_totals(cells: Cells, seen: Context) -> bool:
+    """True if the writer has read a part of a run in a large collection, and its context does not say how much."""
+    if len(cells) <= CONTEXT_SUMS_MAX:
+        return False
+    carried = {(mark.name, mark.actor, mark.run) for mark in seen.marks}
+    for cell in cells:
+        value, known = cell.value, end_of_block(seen.clock.get(cell.actor, 0))
+        if isinstance(value, Sum) and value.run <= known < cell.counter and run_of(cell) not in carried:
+            return True
+    return False
 
 
 def _keep(kept: dict[bytes, Cell], cell: Cell, mark: Mark, values: Cells, writer: Actor) -> None:

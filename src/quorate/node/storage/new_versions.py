@@ -52,7 +52,7 @@ from quorate.core.record import (
     encode_record,
 )
 from quorate.core.store import PutRequest, PutResult
-from quorate.core.sums import counter_marks, with_marks
+from quorate.core.sums import counter_marks, lacks_totals, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
 from quorate.node.view import ClusterView
@@ -66,6 +66,10 @@ FirstRound = tuple[bytes, Context]
 
 _COUNTER_MAX: Final = 1 << 62
 """Above this, an actor's events may not have numbers enough."""
+_NO_TOTALS: Final = (
+    "a counter of this large collection has changed since the context was read, and its increments would count twice; "
+    "read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+)
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 
 
@@ -130,6 +134,8 @@ class NewVersions:
                 return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
+        if seen is not None and record is not None and record.cells and lacks_totals(record.cells, seen):
+            raise CallerError(_NO_TOTALS)
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
             now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0

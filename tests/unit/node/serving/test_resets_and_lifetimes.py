@@ -9,6 +9,7 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.sums import CONTEXT_SUMS_MAX
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -263,3 +264,22 @@ def test_a_sibling_keeps_its_own_lifetime_if_either_write_had_a_context(older: s
     cluster.on_both_sides(older.replace("{context}", context), newer.replace("{context}", context))
     cluster.wait(hours=0.01)
     assert cluster.call(cluster.second, "GET b:k") == b"old"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("add", "read"), [("HINCRBY b:k a {}", "HGET b:k a"), ("ZINCRBY b:k {} a", "ZSCORE b:k a")])
+def test_a_delete_with_a_context_resets_the_counters_of_a_collection(conflicts: str, add: str, read: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    context, _ = cluster.call(cluster.second, f"{add.format(120)}; KV.GET b:k")
+    assert cluster.call(cluster.second, f"{add.format(3)}; KV.DEL b:k CTX {context.decode()}; {read}") == b"3"
+
+
+@pytest.mark.parametrize("fields", [CONTEXT_SUMS_MAX + 1, 2_000])
+def test_a_context_that_cannot_carry_the_totals_of_a_changed_collection_is_refused(fields: int) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "HSET b:k " + " ".join(f"f{number} v" for number in range(fields)))
+    context, _ = cluster.call(cluster.first, "HINCRBY b:k a 120; KV.GET b:k")
+    assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context.decode()}"), Exception)
+    assert cluster.call(cluster.first, "HGET b:k a") == b"123"
+    context, _ = cluster.call(cluster.first, "KV.GET b:k")
+    assert cluster.call(cluster.first, f"KV.DEL b:k CTX {context.decode()}; EXISTS b:k") == 0
