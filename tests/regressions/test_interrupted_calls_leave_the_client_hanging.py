@@ -166,6 +166,9 @@ def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: 
         bucket = db.bucket("b")
         instruction = 0
         while interrupted(lambda: loop.run_until_complete(call()), instruction, concerns, error):
+            # If the call had just ended, asyncio still has its order to stop, and would apply it to the next run.
+            loop.call_soon(loop.stop)
+            loop.run_forever()
             loop.run_until_complete(_each_has_its_own(bucket))
             instruction += 3
         assert instruction > 100

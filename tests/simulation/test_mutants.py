@@ -47,6 +47,7 @@ def _outcome(*checks: str) -> Outcome:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # A rare bug can take most of its seeds.
 @pytest.mark.parametrize("name", sorted(hunted()))
 def test_a_planted_bug_is_found(name: str) -> None:
     mutant = named(name)
