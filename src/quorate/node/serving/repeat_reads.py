@@ -48,7 +48,7 @@ async def _catch_up(
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(coordinator, bucket, placement, key, read_ms)]
     if not optional:
-        reads += [_read_far(coordinator, bucket, replicas, key, read_ms) for replicas in placement.far]
+        reads += [_read_far(coordinator, bucket, replicas, key, timeout_ms) for replicas in placement.far]
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([coordinator.storage.pages.fetched(0, key, body) for body in paged])
@@ -92,21 +92,27 @@ def _read_near(
 def _read_far(
     coordinator: Coordinator, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int
 ) -> Wait[_Found]:
-    """Read the replicas of another region, whose writes may not have arrived here yet."""
+    """Read the replicas of another region, whose writes may not have arrived here yet. It ends within `timeout_ms`."""
     peers, version = coordinator.peers, coordinator.view.version
     asked = list(filter(peers.usable, replicas))
     needed = min(len(asked), overlap(len(replicas), bucket.w, bucket.w))
 
+    work_ms = (timeout_ms - peers.patience_ms(asked)) / 2
+
     def question(number: int) -> Read:
-        return Read(number, timeout_ms + int(peers.patience_ms(asked)), version, key, True)
+        return Read(number, timeout_ms, version, key, True)
 
     def start(resume: Callable[[_Found], None]) -> None:
+        if work_ms <= 0:
+            resume(([], asked))
+            return
+
         def on_answers(answers: Answers) -> None:
             known = {member: one.body for member, one in answers.items() if one.status in (Status.OK, Status.ABSENT)}
             silent = [member for member in asked if member not in known] if len(known) < needed else []
             resume((list(dict.fromkeys(filter(None, known.values()))), silent))
 
-        ask(peers, asked, question, timeout_ms, on_answers)
+        ask(peers, asked, question, work_ms, on_answers)
 
     return Wait(start)
 
