@@ -23,7 +23,8 @@ from tests.programs import need
 pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs" / "use").glob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs" / "use").glob("*.md")) - {ROOT / "docs/use/migration.md"})]
+"""The example of the migration page needs a Redis server, as the tests of the import have."""
 MASKS = (
     (r"\bAZ[\w-]{14,}", "CONTEXT"),
     (r"\b[0-9a-f]{8}-[0-9a-f]+\b", "REQUEST"),

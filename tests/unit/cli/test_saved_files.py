@@ -75,7 +75,7 @@ def test_a_pipe_is_read_like_a_file() -> None:
         (b"a;sku;b|sku\n", "--delimiter", None),
         (b"SKU,Sku\n1,2\n", "--key", None),
         (b"name,kind\nx,sku\ny,z\n", "--key", None),
-        (gzip.compress(CSV.encode())[:-5], "gzip", None),
+        (gzip.compress(CSV.encode(), mtime=0)[:-5], "gzip", None),
         (json.dumps(ROWS, indent=1).encode()[:-9], "array", None),
         (b"REDIS0011\xfa", "redis://", None),
     ],
