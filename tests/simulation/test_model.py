@@ -180,14 +180,6 @@ def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
     assert not allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
 
 
-def test_an_unknown_increment_is_taken_back_only_if_the_key_has_another_type() -> None:
-    seen = ["1 3-8: INCRBY 1 → ?", "1 4-5: GET → '1'"]
-    assert allowed("siblings", ["1 1-2: SADD a → 1", *seen, "2 9-10: SREM a → 1", "3 11-12: EXISTS → 0"])
-    assert allowed("siblings", ["1 1-9: SADD a → 1", *seen, "1 10-11: SREM a → 1", "2 12-13: EXISTS → 0"])
-    assert not allowed("siblings", [*seen, "2 9-10: EXISTS → 0"])
-    assert not allowed("none", ["1 1-2: SADD a → 1", *seen])
-
-
 def test_fallbacks_never_report_a_key_as_missing() -> None:
     assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
-_TAKEN_BACK: Final = "this node had missed a write of the key, so it stored the change and then took it back"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
@@ -276,9 +275,6 @@ class CellOperation:
         if replies is None:
             return None, 0
         self._note(replies)
-        for one, reply in zip(self._requests, replies, strict=True):
-            if isinstance(reply, CallerError):  # A read may have seen the change, so it must not count as not done.
-                one.outcome = Failure("unknown", f"{_TAKEN_BACK}: {reply}")
         record = write.result() if excerpt is None else excerpt.whole(write.cells.result(), known[0] or first.sent)
         return self._with_stored_pages(record), marker
 

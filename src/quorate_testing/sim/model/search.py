@@ -5,7 +5,6 @@
 - In an always-writable bucket, it sees the acknowledged operations whose quorums overlap with its own, and any of the
   others. Where operations do not overlap, this leaves one possibility.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
-  In an always-writable bucket, one that another write makes invalid may also be visible first, and then be taken back.
 """
 
 from __future__ import annotations
@@ -33,8 +32,6 @@ KEEP_LATEST: Final = "KEEP-LATEST"
 """Not a command: stands for a change of `conflicts`."""
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
-_WITHOUT_READ: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
-"""A coordinator may store these before it learns that it must refuse them."""
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
 
 
@@ -230,7 +227,8 @@ class _Search:
         if progress > self._furthest[0] and self._history[ready[0]].known:
             self._furthest = progress, ready[0], common, recent
         for number, happens in self._moves(ready, done):
-            for stages in self._courses(number, common, recent) if happens else ((),):
+            for state in self._explanations(number, common, recent) if happens else (None,):
+                stages = () if state is None else self._stages(number, state, common, recent)
                 if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
                     return True
         self._failed.add((done, common, recent))
@@ -249,23 +247,6 @@ class _Search:
     def _is_hopeless(self, number: int, done: int) -> bool:
         """Is it an unexplained read, and did all remaining writes begin after it?"""
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
-
-    def _courses(self, number: int, common: State, recent: _Recent) -> Iterator[tuple[State, ...]]:
-        """For each way in which a write can happen, the states that others can see."""
-        operation = self._history[number]
-        if operation.known or operation.decided or operation.commands[0][0] not in _WITHOUT_READ:
-            for state in self._explanations(number, common, recent):
-                yield self._stages(number, state, common, recent)
-            return
-        found: dict[State, frozenset[Fact]] = {}
-        is_refused = False
-        for replies, state in self._outcomes(number, common, recent):
-            is_refused = is_refused or any(isinstance(reply, commands.Error) for reply in replies or ())
-            if state not in found:
-                found[state] = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
-                yield self._stages(number, state, common, recent)
-        for added in filter(None, dict.fromkeys(found.values())) if is_refused else ():
-            yield State(added), State(frozenset(), added)
 
     def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
         """A write that learns of others from the replicas replaces them in a second round. Both can be seen."""

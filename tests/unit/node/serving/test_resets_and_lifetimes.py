@@ -148,16 +148,16 @@ def test_watch_sees_that_a_key_has_expired() -> None:
     [
         ("INCRBY b:k 5; EXPIRE b:k 99", "DEL b:k", "INCR b:k", 1, "TTL b:k", -1),
         ("INCRBY b:k 5", "PEXPIRE b:k 1; wait 5", "INCR b:k", 1, "GET b:k", b"1"),
-        ("INCRBY b:k 5", "SET b:k text", "INCR b:k", "UNKNOWN", "GET b:k", b"text"),
-        ("INCRBY b:k 5", "DEL b:k; SADD b:k a", "INCR b:k", "UNKNOWN", "SMEMBERS b:k", [b"a"]),
-        ("HSET b:k a 1", "SET b:k text", "HSET b:k b 2", "UNKNOWN", "GET b:k", b"text"),
+        ("INCRBY b:k 5", "SET b:k text", "INCR b:k", "ERR", "GET b:k", b"text"),
+        ("INCRBY b:k 5", "DEL b:k; SADD b:k a", "INCR b:k", "WRONGTYPE", "SMEMBERS b:k", [b"a"]),
+        ("HSET b:k a 1", "SET b:k text", "HSET b:k b 2", "WRONGTYPE", "GET b:k", b"text"),
         ("HSET b:k a 1", "HINCRBY b:k b 4", "HSET b:k b 2", 0, "HGET b:k b", b"2"),
         ("ZADD b:k 1 a", "ZINCRBY b:k 8 a", "ZADD b:k GT CH 5 a", 0, "ZSCORE b:k a", b"9"),
         ("SET b:k 1", "INCRBY b:k 8", "GETDEL b:k", b"9", "EXISTS b:k", 0),
         ("SET b:k 1", "DEL b:k", "DEL b:k", 0, "EXISTS b:k", 0),
     ],
 )
-def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not_or_with_unknown(
+def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not(
     before: str, missed: str, line: str, reply: Any, read: str, expected: Any
 ) -> None:
     cluster = Cluster("strict=true")
@@ -180,7 +180,7 @@ def test_a_write_that_a_stale_coordinator_takes_back_does_not_restart_the_bucket
     expires = cluster.call(cluster.second, "INCR b:k; wait 500; PEXPIRETIME b:k")
     cluster.muted.clear()
     cluster.heal(introduced=True)
-    assert str(cluster.call(cluster.first, "SADD b:k a")).startswith("UNKNOWN")
+    assert str(cluster.call(cluster.first, "SADD b:k a")).startswith("WRONGTYPE")
     assert cluster.call(cluster.second, "wait 1000; PEXPIRETIME b:k") == expires
 
 
