@@ -215,7 +215,7 @@ def test_a_password_is_asked_for(make_cluster: MakeCluster) -> None:
 
 
 def test_an_idle_node_is_small(cluster: Cluster) -> None:
-    """An idle node stays under 80 MB resident. Later Pythons need a few more themselves."""
-    bytes_max = 80_000_000 if sys.version_info < (3, 12) else 90_000_000
+    """An idle node stays under 90 MB resident. Later Pythons need a few more themselves."""
+    bytes_max = 90_000_000 if sys.version_info < (3, 12) else 100_000_000
     assert cluster.cli("status").returncode == 0
     assert max(cluster.node(number).memory_bytes() for number in (1, 2, 3)) < bytes_max

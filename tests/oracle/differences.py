@@ -33,25 +33,26 @@ DIFFERENCES = [
     ),
     Difference("`MULTI`, `MSET`"),
     Difference(
-        "`WATCH`, [scripts](#scripts)",
+        "`WATCH`, [scripts](#scripts), [lists](#lists), [streams](#streams), [blocking commands](#blocking-commands), "
+        "changes of [bits](#bitmaps)",
         """
         WATCH key
         EVAL value 1 key
+        LPUSH key value
+        LRANGE key 0 -1
+        XADD key * value value
+        XREAD STREAMS key 0
+        SETBIT key 1 1
+        BITFIELD key INCRBY u8 0 1
         """,
         conditional=True,
     ),
     Difference("functions", "FCALL value 0"),
     Difference(
-        "lists",
-        """
-        LPUSH key value
-        LRANGE key 0 -1
-        """,
-        conditional=True,
+        "geospatial commands, lifetimes of hash fields, modules, `SORT`, `DUMP`, `RESTORE`, `OBJECT`, `MONITOR`",
+        "GEOADD key 1 1 value",
     ),
-    Difference("[streams](#streams)", "XADD key * value value\nXREAD STREAMS key 0", conditional=True),
-    Difference("geospatial indexes", "GEOADD key 1 1 value"),
-    Difference("[bitmaps](#bitmaps)", "SETBIT key 1 1\nBITFIELD key INCRBY u8 0 1", conditional=True),
+    Difference("`WAIT`, `WAITAOF`"),
     Difference("keyspace notifications"),
     Difference("`INCR` returns each number once"),
     Difference("HyperLogLogs"),

@@ -6,6 +6,7 @@ from itertools import count
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from quorate.core.causality.actor import make_actor
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
@@ -85,8 +86,9 @@ steps = st.lists(
 
 def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int) -> None:
     found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
+    is_paged = found.collection is not None and found.collection.is_paged
     assert (found.context, found.siblings, found.own_expiry_ms) == (
-        expected.context,
+        replace(expected.context, marks=()) if is_paged else expected.context,  # Pages give no totals.
         expected.siblings,
         expected.own_expiry_ms,
     )
