@@ -18,6 +18,7 @@ from selenium.common.exceptions import (
 )
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.wait import WebDriverWait
 
@@ -85,6 +86,23 @@ class Page:
             return True
 
         self.until(clicked, f"{element_id} could be clicked")
+
+    def press(self, element_id: str) -> None:
+        """Press a button with the keyboard. A click can hit another button if a poll moves the page meanwhile."""
+
+        def pressed() -> bool:
+            try:
+                self[element_id].send_keys(Keys.ENTER)
+            except _NOT_YET:
+                return False
+            return True
+
+        self.until(pressed, f"{element_id} could be pressed")
+
+    def until_listed(self, holds: Callable[[], Any], what: str) -> None:
+        """Wait for the list of keys. On a busy machine, the search stops early and offers its button for more."""
+        more = "const more = document.getElementById('keys-more'); if (!more.hidden) more.click()"
+        self.until(lambda: holds() or self.driver.execute_script(more), what)
 
     def attribute(self, element_id: str, name: str) -> str:
         script = "return document.getElementById(arguments[0])?.getAttribute(arguments[1]) ?? ''"

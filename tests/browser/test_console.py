@@ -142,7 +142,7 @@ def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Pag
     client.config_set("slowlog-log-slower-than", -1)
     page.open_key("<b>", MARKUP)
     assert page.text("entry-key") == MARKUP
-    page.until(lambda: MARKUP in page.text("keys"), "the key is listed")
+    page.until_listed(lambda: MARKUP in page.text("keys"), "the key is listed")
     page.show("activity")
     page.until(lambda: client.get(f"<b>:{MARKUP}") and MARKUP in page.text("hot-keys"), "it is hot")
     page.until(lambda: MARKUP in page.text("large-keys"), "it is large")
@@ -168,6 +168,7 @@ def test_a_key_is_created_and_items_of_tables_are_only_shown(page: Page, client:
 
 def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
     page.open("buckets")
+    page.until(lambda: page.text("bucket-defaults"), "the list has taken its place")
     page.fill("bucket-name", "sessions")
     page.click("bucket-load")
     page.fill("bucket-field-ttl", "3600")
@@ -200,9 +201,9 @@ def test_one_key_among_100_000_is_found_with_the_keyboard(page: Page, client: An
     for begin in range(0, 100_000, 1_000):
         eventually("the keys are stored", lambda begin=begin: load(begin))
     page.open("data/users")
-    page.until(lambda: len(page.all("#keys a")) >= 50, "the first page is listed")
+    page.until_listed(lambda: len(page.all("#keys a")) >= 50, "the first page is listed")
     ActionChains(page.driver).send_keys("/", "user073512", Keys.ENTER).perform()
-    page.until(lambda: page.texts("#keys a") == ["user073512"], "it is the only key found")
+    page.until_listed(lambda: page.texts("#keys a") == ["user073512"], "it is the only key found")
     ActionChains(page.driver).send_keys(Keys.TAB, Keys.TAB, Keys.ENTER).perform()
     page.until(lambda: page.text("entry-key") == "user073512", "it is shown")
     assert page["value"].get_attribute("value") == "73512"
@@ -219,15 +220,15 @@ def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp
         page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are up")
         page.fill("locate-bucket", "carts")
         page.fill("locate-key", "alice")
-        page.click("locate-go")
+        page.press("locate-go")
         page.until(lambda: len(page.all("#ring .rank")) == 3, "the ring shows the replicas")
-        page.click("local-n3-kill")
+        page.press("local-n3-kill")
         page.until(lambda: "1 of 3 nodes is down" in page.text("health-title"), "the summary says so")
         page.until(lambda: "n3 cannot be reached" in page.text("health-findings"), "it names the node")
-        page.click("local-n2-kill")
+        page.press("local-n2-kill")
         page.until(lambda: page.attribute("health", "data-level") == "error", "no quorum is left")
         for name in ("n2", "n3"):
-            page.click(f"local-{name}-start")
+            page.press(f"local-{name}-start")
             page.until(lambda name=name: page.attribute(f"local-{name}", "data-state") == "running", "it runs")
         page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are back")
         page.until(lambda: "down" not in page.text("health-title"), "the summary says so")

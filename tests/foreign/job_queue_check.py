@@ -12,6 +12,7 @@ from redis import Redis, ResponseError
 
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
 from tests.foreign.job_queues import JobQueue
+from tests.patience import succeeded
 
 JOBS = 12
 ATTEMPTS = 3
@@ -45,8 +46,7 @@ def check(make_cluster: MakeCluster, folder: Path, command: Sequence[str | Path]
 
 def _refuse_conflicts(cluster: Cluster) -> None:
     """Returns when every node accepts the commands of a queue."""
-    done = cluster.cli("bucket", "set", "--defaults", "conflicts=none")
-    assert done.returncode == 0, done.stderr.decode()
+    succeeded(cluster, "bucket", "set", "--defaults", "conflicts=none")
     ends_s = time.monotonic() + EVENT_TIMEOUT_S
     for address in cluster.addresses:
         with Redis.from_url(f"redis://{address}", socket_timeout=EVENT_TIMEOUT_S) as client:

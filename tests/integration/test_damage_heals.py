@@ -15,6 +15,7 @@ import pytest
 from quorate.cli.connections.link import Link
 from quorate.core.errors import QuorateError
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from tests.patience import succeeded
 from tests.unit.adapters.test_salvage import harm
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -35,8 +36,8 @@ def until(holds: Callable[[], object]) -> None:
 
 def filled(cluster: Cluster) -> Path:
     """Write `VALUES`, and stop n1. Returns its store."""
+    succeeded(cluster, "bucket", "set", "decided", "conflicts=none")
     with Link(cluster.address()) as link:
-        link.command("KV.BUCKET", "decided", "conflicts=none")
         for name, value in VALUES.items():
             until(lambda: link.command("SET", name, value))  # noqa: B023 - it is called at once
     assert cluster.node(1).terminate() == 0

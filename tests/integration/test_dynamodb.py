@@ -13,9 +13,11 @@ import boto3
 import pytest
 from boto3.dynamodb.conditions import Attr, Key
 from botocore.config import Config
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, WaiterError
 
 from tests.conftest import Cluster, MakeCluster
+from tests.patience import succeeded
+from tests.settled import eventually
 from tests.unit.api.dynamodb.test_streams import replayed, stream
 from tests.unit.api.dynamodb.test_transactions import add
 from tests.unit.table_cluster import definition, index, item
@@ -39,6 +41,19 @@ def options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = 
     }
 
 
+def wait_for_table(cluster: Cluster, node: int) -> None:
+    """Until the node serves and has the ring with the table's bucket."""
+    waiter = _SESSION.client("dynamodb", **options(cluster, node)).get_waiter("table_exists")
+
+    def exists() -> bool:
+        with suppress(WaiterError):
+            waiter.wait(TableName="things", WaiterConfig={"MaxAttempts": 1})
+            return True
+        return False
+
+    eventually(f"n{node} has the table", exists)
+
+
 def records(cluster: Cluster, arn: str) -> list[Any]:
     streams = _SESSION.client("dynamodbstreams", **options(cluster, 2))
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
@@ -51,6 +66,7 @@ def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Clust
     more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **stream()}
     table = resource.create_table(**definition({"pk": "S", "sk": "N", "g": "S"}, **more))
     table.wait_until_exists()
+    wait_for_table(shared_cluster, 2)
     items = [{"pk": "p", "sk": Decimal(number), "g": "ab"[number % 2], "set": {b"\0"}} for number in range(30)]
     with table.batch_writer() as batch:
         for one in items:
@@ -80,12 +96,9 @@ def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster
     assert client.scan(TableName="loaded")["Items"] == items[:1]
     assert shared_cluster.cli("import", "plain", str(file), "--key", "pk").returncode == 0
     assert json.loads(shared_cluster.cli("get", "plain", "Zoë").stdout) == {"pk": "Zoë", "n": 1.5, "l": [None, [1, 2]]}
-    for command in (
-        ("export", "dynamodb.loaded", str(tmp_path / "export")),
-        ("bucket", "set", "dynamodb.copy", "conflicts=none"),
-        ("import", "dynamodb.copy", str(tmp_path / "export")),
-    ):
-        assert shared_cluster.cli(*command).returncode == 0
+    assert shared_cluster.cli("export", "dynamodb.loaded", str(tmp_path / "export")).returncode == 0
+    succeeded(shared_cluster, "bucket", "set", "dynamodb.copy", "conflicts=none")
+    assert shared_cluster.cli("import", "dynamodb.copy", str(tmp_path / "export")).returncode == 0
     assert client.get_item(TableName="copy", Key=item(pk="Zoë"))["Item"] == items[0]
 
 
@@ -126,6 +139,7 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
 def test_transfers_and_their_stream_survive_a_kill(cluster: Cluster) -> None:
     clients = [_SESSION.client("dynamodb", **options(cluster, node)) for node in (1, 3)]
     arn = clients[0].create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
+    wait_for_table(cluster, 3)
 
     def transfer(number: int) -> str:
         if number == 15:
@@ -139,6 +153,7 @@ def test_transfers_and_their_stream_survive_a_kill(cluster: Cluster) -> None:
     with ThreadPoolExecutor(4) as pool:
         acknowledged = set(pool.map(transfer, range(40))) - {""}
     cluster.restart(2)
+    wait_for_table(cluster, 2)
     items = {one["pk"]["S"]: one for one in clients[1].scan(TableName="things")["Items"]}
     assert acknowledged and all(items[name]["n"] == {"N": "1"} for name in acknowledged)
     assert sum(int(items[name]["n"]["N"]) for name in "abc") == 0

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Generator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
@@ -12,21 +15,48 @@ import pytest
 import quorate
 from quorate.cli.connections.link import Link
 from tests.conftest import Cluster, MakeCluster
+from tests.patience import answered, succeeded
+from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
+CONNECTIONS_MAX = 50
+
 
 def run(cluster: Cluster, *arguments: object) -> list[str]:
-    done = cluster.cli(*map(str, arguments))
-    assert done.returncode == 0, done.stderr.decode()
-    return done.stdout.decode().splitlines()
+    return succeeded(cluster, *map(str, arguments)).stdout.decode().splitlines()
 
 
 def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, **headers: str) -> Any:
     url = f"http://{cluster.members[0].http_address}/v1/buckets/users/{path}"
     data = None if body is None else json.dumps(body).encode()
     request = Request(url, data, {"Content-Type": "application/json", **headers}, method=method)
-    return build_opener(ProxyHandler({})).open(request, timeout=60)
+    return answered(lambda: build_opener(ProxyHandler({})).open(request, timeout=60))
+
+
+def events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
+    """The changes from now on, and {} for each cursor. If a poll times out, it reconnects, as a browser does."""
+    cursor = "now"
+    for _ in range(CONNECTIONS_MAX):
+        with http(cluster, f"changes?cursor={cursor}", Accept="text/event-stream") as stream:
+            for line in stream:
+                if line.startswith(b"id: "):
+                    cursor = quote(line[4:].strip(), safe="")
+                    yield {}
+                elif line.startswith(b"data: {"):
+                    yield json.loads(line[5:])
+                elif line.startswith(b"event: problem"):
+                    assert json.loads(next(stream)[5:])["status"] in (503, 504)
+                    break
+            else:
+                raise AssertionError("the stream has ended")
+
+
+def built_everywhere(cluster: Cluster) -> bool:
+    """The state "ready" covers only the nodes that have answered."""
+    with Link(cluster.address()) as link:
+        found = link.document("KV.INDEX", "LIST", "users")
+    return not found["missing"] and {found["feed"], *[index["state"] for index in found["indexes"]]} == {"ready"}
 
 
 def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
@@ -39,6 +69,7 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
         users.feed()
         assert http(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
         run(cluster, "index", "create", "users", "city", "address.city")
+        eventually("every node has the indexes and the feed", lambda: built_everywhere(cluster))
         changes = users.changes()
         assert {change.key for change in changes} == {"ada", "alan"}
         run(cluster, "backup", tmp_path / "backups")
@@ -55,10 +86,10 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
         assert run(cluster, "index", "query", "users", "age", "--reverse", "--limit", 2) == ["alan", "ada"]
         assert "set grace" in run(cluster, *watch)
         assert {change.key: change.got.value for change in users.changes(changes.cursor)}["grace"]["age"] == 9
-        with http(cluster, "changes?cursor=now", Accept="text/event-stream") as events:
+        with closing(events(cluster)) as stream:
+            next(stream)
             users.delete("ada")
-            lines = (json.loads(line[5:]) for line in events if line.startswith(b"data: {"))
-            assert next(line["event"] for line in lines if line["key"] == "ada") == "del"
+            assert next(change["event"] for change in stream if change.get("key") == "ada") == "del"
 
     other = make_cluster(1)
     run(other, "restore", tmp_path / "backups")

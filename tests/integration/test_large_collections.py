@@ -11,6 +11,7 @@ from redis import Redis
 
 from quorate.core.limits import CELLS_BYTES_MAX, KIB
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from tests.patience import answered
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -24,12 +25,12 @@ def connected(cluster: Cluster) -> Redis:
 
 def contents(redis: Redis, bucket: str) -> list[Any]:
     return [
-        redis.lrange(f"{bucket}:list", 0, -1),
-        redis.hgetall(f"{bucket}:hash"),
-        redis.ttl(f"{bucket}:hash") > 0,
-        redis.zrange(f"{bucket}:ranks", 0, -1, withscores=True),
-        redis.xrange(f"{bucket}:stream"),
-        redis.xpending(f"{bucket}:stream", "workers"),
+        answered(lambda: redis.lrange(f"{bucket}:list", 0, -1)),
+        answered(lambda: redis.hgetall(f"{bucket}:hash")),
+        answered(lambda: redis.ttl(f"{bucket}:hash")) > 0,
+        answered(lambda: redis.zrange(f"{bucket}:ranks", 0, -1, withscores=True)),
+        answered(lambda: redis.xrange(f"{bucket}:stream")),
+        answered(lambda: redis.xpending(f"{bucket}:stream", "workers")),
     ]
 
 
@@ -63,5 +64,5 @@ def test_they_come_back_from_a_backup_and_from_an_export(make_cluster: MakeClust
     other = make_cluster(3)
     assert json.loads(run(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
     with Redis.from_url(f"redis://{other.address(2)}", socket_timeout=EVENT_TIMEOUT_S) as redis:
-        assert redis.llen("b:list") == COUNT
+        assert answered(lambda: redis.llen("b:list")) == COUNT
         assert contents(redis, "b") == before

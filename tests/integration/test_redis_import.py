@@ -18,6 +18,7 @@ from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.main import run
 from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
+from tests.patience import succeeded
 from tests.programs import find
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("redis-server")]
@@ -44,7 +45,7 @@ def start_redis(tmp_path: Path) -> Iterator[StartRedis]:
             process = subprocess.Popen(command, executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder)
             processes.append(process)
             if any(b"eady to accept connections" in line for line in process.stdout or ()):
-                return Redis("127.0.0.1", port, protocol=2), port
+                return Redis("127.0.0.1", port, protocol=2, socket_timeout=EVENT_TIMEOUT_S), port
         raise AssertionError("Redis did not start")
 
     yield start
@@ -69,7 +70,7 @@ def run_import(
 
 def client_of(cluster: Cluster, database: int = 0) -> Redis:
     host, port = cluster.address(2).split(":")
-    return Redis(host, int(port), database, protocol=2)
+    return Redis(host, int(port), database, protocol=2, socket_timeout=EVENT_TIMEOUT_S)
 
 
 def fill(redis: Redis) -> None:
@@ -99,12 +100,12 @@ def test_all_types_arrive_and_a_second_run_catches_up(
 ) -> None:
     (redis, port), copy = start_redis(), client_of(shared_cluster)
     fill(redis)
-    Redis("127.0.0.1", port, 3, protocol=2).pfadd("plain", "x", "y")
+    Redis("127.0.0.1", port, 3, protocol=2, socket_timeout=EVENT_TIMEOUT_S).pfadd("plain", "x", "y")
     copy.set("all:own", "stays")
     code, result = run_import(f"redis://127.0.0.1:{port}")
     rejects = [json.loads(line) for line in Path(result["rejects_file"]).read_text().splitlines()]
     assert (code, {row["key"] for row in rejects}) == (1, {"all:list", "all:stream", "all:empty"})
-    assert shared_cluster.cli("bucket", "set", "all", "conflicts=none").returncode == 0
+    succeeded(shared_cluster, "bucket", "set", "all", "conflicts=none")
     redis.delete("plain")
     redis.srem("wide:set", 7)
     redis.config_set("requirepass", "p@ss")
@@ -164,7 +165,7 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
     redis, port = start_redis()
     redis.rpush("queue:a", "x", "y")
     redis.set("queue:large", b"x" * 3_000_000)
-    assert shared_cluster.cli("bucket", "set", "queue", "conflicts=none").returncode == 0
+    succeeded(shared_cluster, "bucket", "set", "queue", "conflicts=none")
     each, lost = Server.each, []
 
     def losing_a_reply(self: Server, commands: Iterable[Command], *window: int) -> Iterator[Any]:

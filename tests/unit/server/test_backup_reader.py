@@ -88,11 +88,13 @@ def test_what_verifies_is_read_whole(
             store(node, key, record)
         node.engine.purge(Space.DATA)
         if before_the_backup and number < len(places):
-            flip(next((tmp_path / node.name).glob("rocksdb/*.sst")), places[number])
+            tables = node.engine.tables()
+            flip(tmp_path / node.name / "rocksdb" / max(tables, key=tables.__getitem__), places[number])
         node.back_up(IDS[0])
         node.engine.close()
         if not before_the_backup and number < len(places):
-            flip(next((node.folder / IDS[0] / node.name).glob("store/*.sst")), places[number])
+            copies = (node.folder / IDS[0] / node.name).glob("store/*.sst")
+            flip(max(copies, key=lambda table: table.stat().st_size), places[number])
     backup = chosen_backup(node.folder, None)
     verify(backup)
     read_records(backup)

@@ -15,6 +15,7 @@ from quorate.core.limits import MIB
 from quorate.core.ports import Space
 from quorate.server.runtime import compactor as compactor_module
 from quorate.server.runtime.compactor import Compactor
+from tests.settled import eventually
 
 KEYS = [b"%03d" % index for index in range(40)]
 VALUE = os.urandom(MIB // 2)
@@ -35,8 +36,13 @@ def compactor(engine: RocksDbEngine, monkeypatch: pytest.MonkeyPatch) -> Compact
 
 def fill(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA) -> None:
     engine.write([(space, key, VALUE) for key in KEYS])
-    compactor.check()
-    assert compactor.usage.table_bytes >= 20 * MIB, "an idle node flushes its log"
+
+    def flushed() -> bool:
+        compactor.check()
+        return compactor.usage.table_bytes >= 20 * MIB and compactor.usage.log_bytes < MIB
+
+    # RocksDB flushes, and then deletes the log, in a thread of low priority. One check does not wait for all of that.
+    eventually("an idle node has flushed its log", flushed)
     assert compactor.compactions == 0
 
 

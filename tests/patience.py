@@ -1,0 +1,54 @@
+"""Repeats a single request that a busy machine has made time out. A wrong answer is never repeated.
+
+A node waits one second for the others, and any process may stall for longer. Only for requests that are safe to repeat.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable
+from typing import TypeVar
+from urllib.error import HTTPError
+
+from redis import ResponseError
+
+from quorate.cli.exit_codes import OUTCOME_UNKNOWN, UNAVAILABLE
+from quorate.core.errors import OutcomeUnknown, Unavailable
+from tests.conftest import EVENT_TIMEOUT_S, Cluster
+
+T = TypeVar("T")
+
+_PAUSE_S = 0.1
+
+
+def answered(request: Callable[[], T]) -> T:
+    """The result of a request through a `Link`, redis-py or urllib."""
+    ends_s = time.monotonic() + EVENT_TIMEOUT_S
+    while True:
+        try:
+            return request()
+        except (Unavailable, OutcomeUnknown, ResponseError, HTTPError) as error:
+            if not _is_temporary(error) or time.monotonic() > ends_s:
+                raise
+        time.sleep(_PAUSE_S)
+
+
+def _is_temporary(error: Exception) -> bool:
+    if isinstance(error, HTTPError):
+        with error:
+            return error.code in (503, 504)
+    return not isinstance(error, ResponseError) or str(error).startswith(("UNAVAILABLE", "OVERLOADED", "UNKNOWN"))
+
+
+def succeeded(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+    """Run a command of the CLI, which must succeed."""
+
+    def attempt() -> subprocess.CompletedProcess[bytes]:
+        done = cluster.cli(*arguments)
+        if done.returncode in (UNAVAILABLE, OUTCOME_UNKNOWN):
+            raise Unavailable(done.stderr.decode())
+        assert done.returncode == 0, done.stderr.decode()
+        return done
+
+    return answered(attempt)
