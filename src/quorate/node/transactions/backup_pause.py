@@ -7,7 +7,7 @@ can resolve every intent by its primary. `quorate backup` takes all nodes throug
 2. `freeze`: the node accepts no change of an intent or mark, even from a member that the command could not reach.
 3. `end`, when all have made their copies.
 
-A pause ends by itself unless it is renewed.
+A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ class BackupPause:
         self._registers = registers
         self._lease: object | None = None
         self._running = 0
+        self._backups = 0
         self.lapsed = False
         """The latest pause has ended by itself."""
 
@@ -49,6 +50,7 @@ class BackupPause:
         return result
 
     def drain(self, done: Callable[[None], None]) -> None:
+        self._backups += 1
         self.renew()
         run(self._drained(), done)
 
@@ -61,13 +63,18 @@ class BackupPause:
 
         def on_lease_ended() -> None:
             if self._lease is lease:
-                self.end()
+                self._release()
                 self.lapsed = True
 
         self._ports.scheduler.call_later(BACKUP_PAUSE_LEASE_MS, on_lease_ended)
 
     def end(self) -> None:
-        self._lease, self._registers.frozen = None, False
+        self._backups -= 1
+        if self._backups <= 0:
+            self._release()
+
+    def _release(self) -> None:
+        self._backups, self._lease, self._registers.frozen = 0, None, False
 
     async def _drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX

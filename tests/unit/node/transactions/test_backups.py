@@ -73,3 +73,14 @@ def test_a_pause_that_is_not_renewed_ends() -> None:
     pause(cluster, [1, 2, 3])
     cluster.world.run(BACKUP_PAUSE_LEASE_MS + 1)
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+
+
+def test_transactions_stay_paused_until_the_last_of_two_backups_ends() -> None:
+    cluster = TransactionCluster()
+    node = cluster.nodes[1]
+    pause(cluster, [1])
+    pause(cluster, [1])
+    node.backup_pause.end()
+    assert node.backup_pause.holds and node.storage.registers.frozen
+    node.backup_pause.end()
+    assert not node.backup_pause.holds and not node.storage.registers.frozen
