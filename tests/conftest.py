@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import queue
+import random
 import signal
 import subprocess
 import sys
@@ -309,6 +310,12 @@ def clusters(path: Path) -> Iterator[MakeCluster]:
         for cluster in made:
             cluster.close()
             sys.stderr.write(cluster.logs())
+
+
+@pytest.fixture(autouse=True)
+def seeded(request: pytest.FixtureRequest) -> None:
+    """Servers in the test's own process draw their pauses from `random`. With a seed, such a test always runs alike."""
+    random.seed(None if request.node.get_closest_marker("integration") else request.node.nodeid)
 
 
 @pytest.fixture(autouse=True)
