@@ -90,7 +90,8 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
                         node.close()
                         node._closed = False
             assert instruction > 100
-            assert sum(len(node._sockets) for node in nodes) <= 2, "no connection is left over"
+            # Of each node, one for the calls and one for the client's own thread, if that has asked at the same time.
+            assert sum(len(node._sockets) for node in nodes) <= 4, "no connection is left over"
 
 
 def test_connecting_may_be_interrupted_anywhere() -> None:
