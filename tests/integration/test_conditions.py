@@ -14,7 +14,7 @@ from quorate.core.errors import CallerError, ConditionNotMet, LockNotHeld
 from tests.conftest import Cluster
 from tests.unit.client_flavours import connected
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 Play = Callable[[Callable[[Any], Awaitable[None]]], None]
 

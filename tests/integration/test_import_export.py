@@ -18,7 +18,7 @@ from redis import Redis
 import quorate
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, Cluster
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 ROWS = 4_000
 SLOWLY = ("--batch", "1")

@@ -26,7 +26,7 @@ from quorate.api.resp.commands.refused import REASONS
 from tests.conftest import EVENT_TIMEOUT_S, free_base_port
 from tests.programs import need
 
-pytestmark = [pytest.mark.integration, pytest.mark.foreign]
+pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.slow]
 
 NODES = 3
 PROTOCOLS = [2, 3]

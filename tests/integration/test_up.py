@@ -19,7 +19,7 @@ import pytest
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port, run_cli
 from tests.settled import eventually
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 Event = dict[str, Any]
 

@@ -30,6 +30,8 @@ import quorate.aio
 from quorate.client.wire import commands
 from tests.conftest import ENVIRONMENT, Cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120
 
 

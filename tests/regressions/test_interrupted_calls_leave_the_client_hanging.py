@@ -25,6 +25,8 @@ import quorate
 import quorate.aio
 from tests.unit.client_fakes import HANG, FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Interrupted(BaseException):
     """What a signal handler raises; nothing may catch it by accident."""
@@ -72,7 +74,7 @@ def in_the_client(code: CodeType) -> bool:
     return any(name in code.co_filename for name in names)
 
 
-@pytest.mark.parametrize("connected", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("connected", [True, False])
 def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
     with FakeCluster(2) as cluster, quorate.connect(cluster.seeds, timeout_ms=10_000) as db:
         bucket = db.bucket("b")
@@ -143,7 +145,7 @@ async def _each_has_its_own(bucket: Any) -> None:
 
 @pytest.mark.sources
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("error", [Interrupted, pytest.param(KeyboardInterrupt, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("error", [Interrupted, KeyboardInterrupt])
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: type[BaseException]) -> None:
     """`KeyboardInterrupt` ends the loop, which then runs again, as in a notebook; other errors do not."""

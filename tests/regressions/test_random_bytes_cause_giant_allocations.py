@@ -53,6 +53,8 @@ from tests.peer_cluster import credentials, make_identity, make_member
 from tests.property.test_peer_wire_fuzz import Endpoint, dialing_peer, frame, mutations
 from tests.unit.resp_session import Session, command
 
+pytestmark = pytest.mark.slow
+
 MEMBERS = {number: make_member(number) for number in (1, 2)}
 KEY = b"key"
 RECORD = Record({7: 2, 9: 1}, [Sibling(7, 2, 5 << 16, b"value", "text/plain"), Sibling(9, 1, 6 << 16, b"other")])
