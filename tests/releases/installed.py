@@ -32,6 +32,7 @@ class Release:
 RELEASES = [
     Release("f4cb35e", rolling=False),
     Release("ec8aa74"),
+    Release("29def68e"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
