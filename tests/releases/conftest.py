@@ -28,6 +28,11 @@ def rolling_release(request: pytest.FixtureRequest) -> Release:
     return earlier(request.param)
 
 
+@pytest.fixture(autouse=True)
+def no_instance_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+
+
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Deployment]:
     deployment = Deployment(tmp_path / "cluster")

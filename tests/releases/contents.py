@@ -11,6 +11,7 @@ import redis
 from tests.releases.application import DAY_S
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
 from tests.releases.installed import CURRENT, Release
+from tests.releases.level_2_contents import Level2Contents
 
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
@@ -48,6 +49,8 @@ class Contents:
                 for key, (writes, _, _) in self._typed().items():
                     for write in writes:
                         db.execute_command(*write.format(key).split())
+        level = nodes.document(release, "status").get("feature_level", 1)
+        self._level_2 = Level2Contents(nodes, release) if level >= 2 else None
 
     @staticmethod
     def configure(nodes: Deployment, release: Release) -> None:
@@ -78,6 +81,8 @@ class Contents:
                     assert_lives_a_day(db, key)
                 else:
                     assert db.ttl(key) == -1, writes
+        if self._level_2 is not None:
+            self._level_2.check(nodes, node)
 
     def check(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
         self.check_data(nodes, client, node)
@@ -93,6 +98,8 @@ class Contents:
                 assert [db.incr("types:3"), db.incr("locks:3")] == [43, 43]
                 assert [db.getset("types:3", 0), db.incr("types:3")] == [b"43", 1]
                 assert not db.set(f"locks:{len(TYPED) + 1}", "you", nx=True)
+        if self._level_2 is not None:
+            self._level_2.check_changes(nodes)
 
     @staticmethod
     def _typed():

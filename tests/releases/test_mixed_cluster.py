@@ -16,10 +16,11 @@ from tests.settled import eventually
 
 NODES = (1, 2, 3)
 COUNTERS = ("load:counter", "locks:counter")
+TWINS = ("locks:left", "locks:right")
 
 
 class Writers:
-    """One client for each node. Each writes strings, a set, and a counter in both kinds of bucket."""
+    """One client for each node. Each writes strings, a set, a counter in both kinds of bucket, and transactions."""
 
     def __init__(self, nodes):
         self._nodes = nodes
@@ -42,7 +43,7 @@ class Writers:
         wanted = {node: len(self._done[node]) + 10 for node in nodes}
         eventually("writes succeed", lambda: all(len(self._done[node]) >= wanted[node] for node in nodes))
 
-    def check(self, node):
+    def check(self, node, is_atomic):
         names = [name for done in self._done.values() for name in done]
         increments = sum(self._increments.values(), Counter())
         with self._nodes.redis(node) as db:
@@ -50,6 +51,8 @@ class Writers:
             assert db.smembers("load:set") >= set(names)
             for key in COUNTERS:
                 assert increments[key, "done"] <= int(db.get(key)) <= increments[key, "sent"], key
+            if is_atomic:
+                assert len(set(db.mget(TWINS))) == 1
 
     def _write(self, node):
         increments = self._increments[node]
@@ -63,6 +66,7 @@ class Writers:
                         increments[key, "sent"] += 1
                         db.incr(key)
                         increments[key, "done"] += 1
+                    db.pipeline().incr(TWINS[0]).incr(TWINS[1]).execute()
                 except redis.RedisError:
                     continue  # Its node is restarting.
                 self._done[node].append(name.encode())
@@ -98,7 +102,7 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes, rolling_release)
         writers.wait_for_writes(*NODES)
     eventually("the hints are delivered", lambda: not nodes.document(CURRENT, "hints")["hints"])
     for node in NODES:
-        writers.check(node)
+        writers.check(node, is_atomic=level >= 2)
     contents.check(nodes)
     contents.check_changes(nodes)
 
