@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import importlib
 import itertools
 import json
@@ -94,6 +95,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, help="a file for the samples")
     options = parser.parse_args()
     figures = importlib.import_module("matplotlib.figure") if options.plot else None
+    gc.disable()  # With many puts in flight, collections would slow the generator so much that it never caught up.
     with short_grace_cluster(options.nodes) as nodes:
         samples = uvloop.run(soak(nodes, options))
     if options.json:
