@@ -266,8 +266,6 @@ class ClusterView:
                 view.begin_conversion(quorums[name])
         self.has_registers = any(view.serialised for view in self._views.values())
         """Is there a bucket without conflicts?"""
-        self.registers_synced = all(view.synced for view in self._views.values() if view.serialised)
-        """Do these acknowledge only what is synced?"""
 
     def listed(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> list[BucketView]:
         """The views whose replicas list the keys of `bucket`: its own, or one of each kind for `ALL_BUCKETS`.

@@ -2,7 +2,8 @@
 
 A node forgets votes if its disk is lost, if its store is restored from an older copy, if the machine goes down before
 all writes are synced, or if a record or a promise is damaged. It could then answer with an older value, or accept what
-it has promised to refuse.
+it has promised to refuse. Syncing every vote does not rule this out: a recent snapshot of a running node looks exactly
+like a disk after a power failure.
 
 So it *abstains* until two things have happened:
 
@@ -96,11 +97,10 @@ class RegisterVotes:
     def start(self) -> None:
         """Begin to abstain if this store has forgotten anything. Raises `StorageError`."""
         engine = self._ports.engine
-        lost_writes = engine.report.may_have_lost_writes and not self._view.registers_synced
         lost_memory = self._rings.chain.memory is Memory.LOST
         # Stores that were detached together (`server.cluster.detaching`) were copied at different moments.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
-        if lost_memory or lost_writes or self._promises.damaged:
+        if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged:
             self._forget_all()
         elif self._forgotten is not None:
             self._look()

@@ -219,9 +219,13 @@ def known_to_two(cluster: SmallCluster) -> list[int]:
     return replicas
 
 
-@pytest.mark.parametrize("loss", ["disk", "power", "snapshot", "damage"])
-def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str) -> None:
-    cluster = a_cluster(anti_entropy=True)
+@pytest.mark.parametrize(
+    ("loss", "durability"),
+    [("disk", "os"), ("power", "os"), ("snapshot", "os"), ("snapshot", "fsync"), ("damage", "os")],
+)
+def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str, durability: Any) -> None:
+    defaults = BucketProperties(conflicts="none", strict=True, durability=durability)
+    cluster = SmallCluster(3, defaults=defaults, anti_entropy=True)
     snapshot = dict(cluster.engines[cluster.preference_list(b"k")[0][0]].data)
     first, second, third = known_to_two(cluster)
     version = cluster.nodes[second].view.version
