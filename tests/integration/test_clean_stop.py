@@ -18,6 +18,8 @@ from quorate.core.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
 from tests.settled import eventually, wait_for_all
 
+pytestmark = pytest.mark.slow
+
 RECORDS = 300
 
 

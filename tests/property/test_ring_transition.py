@@ -35,6 +35,8 @@ from tests.property.transition_model import (
     wander,
 )
 
+pytestmark = pytest.mark.slow
+
 SMALL = [
     ([(1,), (2,)], Quorum(1, 1, 1), ()),
     ([(1, 2), (3, 1)], Quorum(2, 1, 2), ()),

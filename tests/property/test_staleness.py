@@ -16,6 +16,8 @@ from quorate.core.staleness.figures import configurations, links_of, resolution
 from quorate.core.staleness.one_way_latencies import BUCKETS, LOWER_MS, Draw, OneWayLatencies, bucket_of, draw_from
 from quorate.core.staleness.trials import TIMES_MS, Link, Trials, lags
 
+pytestmark = pytest.mark.slow
+
 TRIALS = 20_000
 TOLERANCE = 4.5
 """Standard deviations by which a share may differ from the truth: one run in some hundred thousand exceeds it."""

@@ -30,6 +30,8 @@ from quorate.core.errors import DamagedRecord, StartupError
 from quorate.core.ports import OpenReport, Space
 from tests.regressions.damage import STORE, WRITES, damaged, files_of, lay_out, offsets, quick_folder, run_and_be_killed
 
+pytestmark = pytest.mark.slow
+
 END = b"\xff" * 64
 INCARNATIONS = (1, 2)
 ONCE_WRITTEN = {b"%d-%d" % (incarnation, number) for incarnation in INCARNATIONS for number in range(WRITES)}

@@ -17,6 +17,8 @@ from tests.regressions.traffic import SlowNetwork
 from tests.unit.membership_cluster import KEYS
 from tests.unit.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.slow
+
 
 def _outsider_and_replicas(cluster: SmallCluster, key: bytes) -> tuple[int, list[int]]:
     where = cluster.call(lambda reply: cluster.nodes[1].where(b"b", key, reply))

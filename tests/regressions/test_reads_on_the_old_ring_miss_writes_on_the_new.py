@@ -21,6 +21,8 @@ from quorate.core.store import GetRequest, GetResult, MembershipChange, PutReque
 from tests.regressions.held_messages import HoldingCluster
 from tests.unit.membership_cluster import KEYS as ALL_KEYS
 
+pytestmark = pytest.mark.slow
+
 GONE, NEWCOMER = 5, 6
 BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER = "before", "connect", "read old", "read new", "after"
 COURSE = [BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER]
