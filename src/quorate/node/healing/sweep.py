@@ -119,6 +119,7 @@ class Sweep:
     def stop(self) -> None:
         """Touch the store no more."""
         self._stopped = True
+        self._collector.stop()
 
     def report(self) -> dict[str, Any]:
         """For `status`."""

@@ -46,6 +46,7 @@ from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.registers import pending_in
 from quorate.core.tombstone_collection import collectable, collected
 from quorate.node.fence import Fence
+from quorate.node.healing.fair_share import FairShare
 from quorate.node.healing.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
 from quorate.node.load import Load
 from quorate.node.peers.gather import Answers
@@ -112,6 +113,7 @@ class TombstoneCollector:
         self.waiting = WaitingProofs()
         self._first_questions = _InFlight(ports)
         self._second_questions = _InFlight(ports)
+        self._requests = FairShare(ports)
         self._maturing = False
         self._stuck = self._stuck_in_last_pass = 0
         """Overdue records for which there was no proof."""
@@ -119,6 +121,10 @@ class TombstoneCollector:
         """(member that asked, stamp) → when this node confirmed it the first time (monotonic)."""
         self._prevented_by: list[int] = []
         """Members without whose word the last collection that was tried did not take place."""
+
+    def stop(self) -> None:
+        """Drop the requests that wait: the store is about to be closed."""
+        self._requests.clear()
 
     def horizon_ms(self) -> int:
         """What has been dead since before this, in Unix milliseconds by this node's clock, may be collected.
@@ -290,6 +296,12 @@ class TombstoneCollector:
     # --- every member ---
 
     def on_ask(self, member: int, message: CollectAsk, age_ms: float) -> None:
+        self._requests.add(self._answer, member, message, age_ms)
+
+    def on_collect(self, member: int, message: Collect, age_ms: float) -> None:
+        self._requests.add(self._obey, member, message, age_ms)
+
+    def _answer(self, member: int, message: CollectAsk, age_ms: float) -> None:
         """Confirm what this node holds, once it is on the disk: a yes that a power cut takes back proves nothing."""
         if not self._admits(member, message, age_ms):
             return
@@ -335,7 +347,7 @@ class TombstoneCollector:
         while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
             remembered.popitem(last=False)
 
-    def on_collect(self, member: int, message: Collect, age_ms: float) -> None:
+    def _obey(self, member: int, message: Collect, age_ms: float) -> None:
         """Remove what all members have confirmed, wherever this one still holds it."""
         if not self._admits(member, message, age_ms):
             return

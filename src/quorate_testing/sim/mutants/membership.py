@@ -101,7 +101,7 @@ def ignore_ring_versions(patches: Patches) -> None:
     for name in ("on_write", "on_hinted_write", "on_hinted_read", "on_read", "on_scan"):
         as_of_now(Replica, name, lambda self: self._view)
     as_of_now(Node, "_on_forward", lambda self: self.view)
-    for name in ("on_ask", "on_collect"):
+    for name in ("_answer", "_obey"):
         as_of_now(TombstoneCollector, name, lambda self: self._view)
     for name in ("on_tree_roots", "on_tree_sums", "on_leaf_keys"):
         as_of_now(ExchangeResponder, name, lambda self: self._view)
