@@ -14,6 +14,7 @@ import pytest
 from redis import Redis
 
 from quorate.cli.import_export.redis.servers import Command, Server
+from quorate.cli.import_export.redis.source import Source
 from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.main import run
 from quorate.core.errors import Unavailable
@@ -180,3 +181,35 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
     code, result = run_import(f"redis://127.0.0.1:{port}/0")
     assert (code, len(lost), result["imported"], result["updated"]) == (0, 1, 2, 0)
     assert client_of(shared_cluster).lrange("queue:a", 0, -1) == [b"x", b"y"]
+
+
+def test_collections_with_large_members_arrive(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), values = start_redis(), [b"%05d" % number * 45_000 for number in range(40)]
+    redis.hset("heavy:hash", mapping=dict(enumerate(values)))
+    redis.rpush("heavy:list", *values)
+    succeeded(shared_cluster, "bucket", "set", "heavy", "conflicts=none")
+    code, result = run_import(f"redis://127.0.0.1:{port}")
+    assert (code, result["compared"]) == (0, 2)
+    copy = client_of(shared_cluster)
+    assert (copy.hget("heavy:hash", "39"), copy.lindex("heavy:list", 39)) == (values[39], values[39])
+
+
+def test_the_copy_stays_if_redis_restarts_without_its_data(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (redis, port), (_, empty_port) = start_redis(), start_redis()
+    redis.set("restarted:a", "milk")
+    copy, connect, restarted = Transfer.copy, Source._connect, []
+
+    def restarting(self: Transfer, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
+        refused = copy(self, batch, persist)
+        restarted.append(redis.client_kill_filter(_type="normal"))
+        return refused
+
+    monkeypatch.setattr(Transfer, "copy", restarting)
+    monkeypatch.setattr(Source, "_connect", lambda self, to: connect(self, (to[0], empty_port) if restarted else to))
+    code, error = run_import(f"redis://127.0.0.1:{port}")
+    assert (code, client_of(shared_cluster).get("restarted:a")) == (1, b"milk")
+    assert "--restart" in error

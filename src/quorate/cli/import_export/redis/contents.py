@@ -1,4 +1,4 @@
-"""Read keys page by page, as the commands that rebuild them. The same code reads both sides for the comparison.
+"""Read keys page by page, as the commands that rebuild them. The comparison reads both sides in this form.
 
 Rejected: DUMP and replication. Both need a parser for every version of RDB, and hosted services disable them.
 """
@@ -7,32 +7,34 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
 from xxhash import xxh3_128_intdigest
 
 from quorate.cli.import_export.redis import hyperloglogs, streams
-from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
-from quorate.client.wire.protocol import encode
+from quorate.cli.import_export.redis.pages import COUNT_MAX, FIRST_COUNT, PAGE_BYTES, pages
+from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server, encode
 from quorate.core.limits import VALUE_BYTES_CEILING
 
-PAGE = 500
-_SCANS = {b"hash": (b"HSCAN", b"HSET", 2), b"set": (b"SSCAN", b"SADD", 1), b"zset": (b"ZSCAN", b"ZADD", 2)}
+_SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}
 _WORDS_OF_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}
+_COLLECTIONS = (*_SCANS, b"list", b"stream")
+_COLLECTION_TYPES = b"application/vnd.quorate."
 
 
 class Content(NamedTuple):
     key: bytes
+    kind: Any
+    """The reply to TYPE."""
     expires_ms: int
     """Unix milliseconds; 0: never."""
     commands: Iterator[Command]
     """There are none if the key does not exist. Raises `KeyRefused`."""
 
 
-def read(
-    server: Server, keys: list[bytes], has_expiry_times: bool = True, has_field_lifetimes: bool = False
-) -> Iterator[Content]:
-    """Finish with each content before taking the next: then only one page is in memory."""
+def read(server: Server, keys: list[bytes], has_expiry_times: bool, has_field_lifetimes: bool) -> Iterator[Content]:
+    """The keys in Redis. Finish with each content before taking the next: then only one page is in memory."""
     lifetime, now_ms = (b"PEXPIRETIME", 0) if has_expiry_times else (b"PTTL", int(time.time() * 1000))
     heads = list(server.each((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
     kinds = dict(zip(keys, heads[::2], strict=True))
@@ -40,17 +42,47 @@ def read(
     for key, size in zip(strings, server.each((b"STRLEN", key) for key in strings), strict=True):
         if isinstance(size, int) and size > VALUE_BYTES_CEILING:
             kinds[key] = b"string of %d bytes" % size
-    pages = server.each(_first_page(kinds[key], key) for key in keys)
-    for key, left, page in zip(keys, heads[1::2], pages, strict=True):
-        expires_ms = now_ms + left if isinstance(left, int) and left >= 0 else 0
-        yield Content(key, expires_ms, _commands(server, key, (kinds[key], left, page), has_field_lifetimes))
+    first_pages = server.each(_first_page(kinds[key], key) for key in keys)
+    for key, left, page in zip(keys, heads[1::2], first_pages, strict=True):
+        commands = _commands(server, key, (kinds[key], left, page), has_field_lifetimes)
+        yield Content(key, kinds[key], _expiry_ms(left, now_ms), commands)
+
+
+def read_copies(server: Server, kinds: dict[bytes, Any], keys: list[bytes]) -> Iterator[Content]:
+    """The keys in Quorate, which should have these `kinds`. Each command is a quorum read, so a string takes one."""
+    replies = server.each(command for key in keys for command in _reads_of_copy(kinds[key], key))
+    for key in keys:
+        kind, reply = kinds[key], next(replies)
+        if kind in _COLLECTIONS:
+            yield Content(key, kind, _expiry_ms(reply, 0), _commands(server, key, (kind, reply, next(replies)), False))
+        else:
+            expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
+            yield Content(key, kind, expires_ms, _values(server, key, reply))
+
+
+def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
+    return [(b"PEXPIRETIME", key), _first_page(kind, key)] if kind in _COLLECTIONS else [(b"KV.GET", key)]
+
+
+def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
+    for value, content_type, *_ in server.checked(reply)[1]:
+        if content_type == hyperloglogs.MEDIA_TYPE:
+            yield _put_registers(key, hyperloglogs.registers_of_document(value))
+        elif content_type.startswith(_COLLECTION_TYPES):
+            raise KeyRefused("the copy has another type")
+        else:
+            yield b"SET", key, value
+
+
+def _expiry_ms(reply: Any, now_ms: int) -> int:
+    return now_ms + reply if isinstance(reply, int) and reply >= 0 else 0
 
 
 def _first_page(kind: Any, key: bytes) -> Command:
     if kind in _SCANS:
-        return _SCANS[kind][0], key, b"0", b"COUNT", b"%d" % PAGE
+        return _SCANS[kind][0], key, b"0", b"COUNT", b"%d" % COUNT_MAX
     if kind == b"list":
-        return b"LRANGE", key, b"0", b"%d" % (PAGE - 1)
+        return _elements_after(key, 0, None, FIRST_COUNT)
     if kind == b"stream":
         return streams.first_page(key)
     return (b"GET" if kind == b"string" else b"EXISTS"), key
@@ -61,34 +93,26 @@ def _commands(server: Server, key: bytes, replies: tuple[Any, Any, Any], field_l
     if kind == b"none" or left == -2:
         return
     if kind == b"string":
-        yield from _string(server, key, page)
+        if server.checked(page) is not None:
+            registers = hyperloglogs.registers_in(page)
+            yield (b"SET", key, page) if registers is None else _put_registers(key, registers)
     elif kind in _SCANS:
         yield from _members(server, key, kind, server.checked(page), field_lifetimes and kind == b"hash")
     elif kind == b"list":
-        yield from _elements(server, key, server.checked(page))
+        for elements in pages(server, page, partial(_elements_after, key)):
+            yield from _writes(b"RPUSH", key, elements)
     elif kind == b"stream":
-        yield from streams.commands(server, key, server.checked(page))
+        yield from streams.commands(server, key, page)
     else:
         raise KeyRefused(f"Quorate cannot store a {kind.decode(errors='replace')}")
 
 
-def _string(server: Server, key: bytes, value: Any) -> Iterator[Command]:
-    if isinstance(value, Exception) and str(value).startswith("WRONGTYPE"):
-        # Quorate calls a HyperLogLog a string, but does not return it as one.
-        rows = [row for row in server.call(b"KV.GET", key)[1] if row[1] == hyperloglogs.MEDIA_TYPE]
-        registers = hyperloglogs.registers_of_document(rows[0][0]) if rows else None
-    elif value is None:
-        return
-    else:
-        registers = hyperloglogs.registers_in(server.checked(value))
-    if registers is None:
-        yield b"SET", key, server.checked(value)
-    else:
-        yield b"KV.PUT", key, hyperloglogs.document_of(registers), b"TYPE", hyperloglogs.MEDIA_TYPE
+def _put_registers(key: bytes, registers: bytes) -> Command:
+    return b"KV.PUT", key, hyperloglogs.document_of(registers), b"TYPE", hyperloglogs.MEDIA_TYPE
 
 
 def _members(server: Server, key: bytes, kind: bytes, page: Any, field_lifetimes: bool) -> Iterator[Command]:
-    scan, add, width = _SCANS[kind]
+    scan, add = _SCANS[kind]
     while True:
         cursor, words = page
         if kind == b"zset":
@@ -97,19 +121,26 @@ def _members(server: Server, key: bytes, kind: bytes, page: Any, field_lifetimes
             fields = words[::2]
             if max(server.call(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)) >= 0:
                 raise KeyRefused("fields of this hash have lifetimes of their own, which Quorate cannot store")
-        for at in range(0, len(words), width * PAGE):
-            yield add, key, *words[at : at + width * PAGE]
+        yield from _writes(add, key, words)
         if cursor == b"0":
             return
-        page = server.call(scan, key, cursor, b"COUNT", b"%d" % PAGE)
+        page = server.call(scan, key, cursor, b"COUNT", b"%d" % COUNT_MAX)
 
 
-def _elements(server: Server, key: bytes, page: list[bytes]) -> Iterator[Command]:
-    count = 0
-    while page:
-        yield b"RPUSH", key, *page
-        count += len(page)
-        page = server.call(b"LRANGE", key, b"%d" % count, b"%d" % (count + PAGE - 1)) if len(page) == PAGE else []
+def _elements_after(key: bytes, done: int, _last: Any, count: int) -> Command:
+    return b"LRANGE", key, b"%d" % done, b"%d" % (done + count - 1)
+
+
+def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
+    """Commands that add these members, each within the limits of one write."""
+    width = _WORDS_OF_MEMBER[verb]
+    count = len(words) // width
+    if count > COUNT_MAX or (count > 1 and sum(map(len, words)) > PAGE_BYTES):
+        middle = count // 2 * width
+        yield from _writes(verb, key, words[:middle])
+        yield from _writes(verb, key, words[middle:])
+    elif count:
+        yield verb, key, *words
 
 
 def digest(content: Content) -> int:
@@ -119,9 +150,9 @@ def digest(content: Content) -> int:
         verb = command[0]
         width = _WORDS_OF_MEMBER.get(verb)
         if width is None:
-            total += xxh3_128_intdigest(encode(*streams.compared(command)))
+            total += xxh3_128_intdigest(encode(streams.compared(command)))
             continue
         for at in range(2, len(command), width):
             position += verb == b"RPUSH"
-            total += xxh3_128_intdigest(encode(verb, *command[at : at + width]), position)
+            total += xxh3_128_intdigest(encode((verb, *command[at : at + width])), position)
     return total

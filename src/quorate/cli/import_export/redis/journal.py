@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from quorate._platform import sync_file
+from quorate.cli.import_export.redis.servers import RESTARTED
 from quorate.core.errors import CallerError, StartupError
 from quorate.server.directory.json_files import read_as, reason, write_document
 
@@ -42,10 +43,7 @@ class Journal:
         if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
             raise CallerError(f"{path} records an import into another cluster, or of another database: {_RESTART}")
         if found is not None and found.run_ids != wanted.run_ids:
-            raise CallerError(
-                f"Redis has restarted or has other primaries since the import in {path}. Check that it still has its "
-                f"data, and {_RESTART}"
-            )
+            raise CallerError(f"Redis has restarted or has other primaries since the import in {path}. {RESTARTED}")
         self.path, self.position, self.resumed = path, found or wanted, found is not None
         self._names = path.with_name(path.name + ".keys")
         self.save()

@@ -9,7 +9,6 @@ from typing import Any
 import hiredis
 
 from quorate.cli.connections.link import reply_error
-from quorate.client.wire.protocol import encode
 from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
 from quorate.server.directory.json_files import reason
 
@@ -18,8 +17,10 @@ READ_WINDOW_BYTES = 32 * 1024
 """Commands with large replies must fit the socket's buffer, since a node stops reading until its replies are read."""
 REPLY_TIMEOUT_S = 90.0
 _RECEIVE_BYTES = 256 * 1024
+_pack: Callable[[Any], bytes] = hiredis.pack_command  # Its stub allows only one word.
 _TEMPORARY = ("LOADING", "BUSY", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN")
 RESHARDED = "slots of the Redis Cluster have moved. When the resharding is complete, run the same command again"
+RESTARTED = "Check that it still has its data, and start over with --restart"
 
 
 class KeyRefused(CallerError):
@@ -27,24 +28,35 @@ class KeyRefused(CallerError):
 
 
 class Server:
-    """Has two connections, so that `call` can fetch more of a key while `each` is still receiving other keys."""
+    """Has two connections, so that `call` can fetch more of a key while `each` is still receiving other keys.
 
-    def __init__(self, name: str, connect: Callable[[], socket.socket], greeting: list[Command]) -> None:
+    With a `run_id`, it connects to that process only. In another, the cursors would skip keys. And if a Redis has
+    restarted without its data, the import would delete the only copy.
+    """
+
+    def __init__(
+        self, name: str, connect: Callable[[], socket.socket], greeting: list[Command], run_id: str = ""
+    ) -> None:
         self.name = name
+        self._run_id = run_id
         self._connect = connect
         self._greeting = greeting
         self._open: dict[str, tuple[socket.socket, hiredis.Reader]] = {}
 
     def call(self, *words: bytes) -> Any:
         """Raises as `checked` does."""
-        (reply,) = self._exchange("single", encode(*words), 1)
-        return self.checked(reply)
+        return self.checked(self.ask(*words))
+
+    def ask(self, *words: bytes) -> Any:
+        """The reply, which may be an error."""
+        (reply,) = self._exchange("single", encode(words), 1)
+        return reply
 
     def each(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
         """The replies, including errors, as they arrive. After an exception, `close` drops those that are left."""
         window, count = bytearray(), 0
         for command in commands:
-            window += encode(*command)
+            window += encode(command)
             count += 1
             if len(window) >= window_bytes:
                 yield from self._exchange("pipeline", window, count)
@@ -96,8 +108,16 @@ class Server:
 
     def _greet(self, role: str) -> None:
         for command in self._greeting:
-            (reply,) = self._exchange(role, encode(*command), 1)
+            (reply,) = self._exchange(role, encode(command), 1)
             try:
                 self.checked(reply)
             except KeyRefused as error:
                 raise CallerError(f"{self.name} refuses {command[0].decode()}: {error}") from None
+        if self._run_id:
+            (info,) = self._exchange(role, encode((b"INFO", b"server")), 1)
+            if self._run_id.encode() not in self.checked(info):
+                raise CallerError(f"{self.name} has restarted or failed over during the import. {RESTARTED}")
+
+
+def encode(command: Command) -> bytes:
+    return _pack(tuple(command))

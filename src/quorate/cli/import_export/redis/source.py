@@ -18,6 +18,8 @@ from quorate.core.keyspace import slot_of_name
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0
 Address = tuple[str, int]
+_HASHES_WITH_LIFETIMES = ("subexpiry", "keys_with_volatile_items")
+"""The number of hashes whose fields expire, in the INFO of Redis and of Valkey."""
 
 
 class Shard(NamedTuple):
@@ -71,7 +73,7 @@ class Source:
         )
 
     def shard_of(self, database: int, key: bytes) -> Shard:
-        slot = slot_of_name(key)
+        slot = slot_of_name(key) if self.slots else 0
         address = next((found for first, last, found in self.slots if first <= slot <= last), self.address)
         return next(shard for shard in self.shards if (shard.address, shard.database) == (address, database))
 
@@ -94,12 +96,13 @@ class Source:
         # Empty databases count too: an earlier run may have copied keys from them.
         for database in range(1 if self.slots else DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
-            keys, expiring_fields = int(counts["keys"]), counts.get("subexpiry", "0") != "0"
-            self.shards.append(Shard(address, database, self._server(address, database), keys, recent, expiring_fields))
+            expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_LIFETIMES)
+            server = self._server(address, database, self.run_ids[-1])
+            self.shards.append(Shard(address, database, server, int(counts["keys"]), recent, expiring_fields))
 
-    def _server(self, address: Address, database: int) -> Server:
-        select: list[Command] = [(b"SELECT", b"%d" % database)] if database else []
-        return Server(f"Redis at {address[0]}:{address[1]}", partial(self._connect, address), self._login + select)
+    def _server(self, address: Address, database: int, run_id: str = "") -> Server:
+        greeting = [*self._login, (b"SELECT", b"%d" % database)] if database else self._login
+        return Server(f"Redis at {address[0]}:{address[1]}", partial(self._connect, address), greeting, run_id)
 
     def _connect(self, address: Address) -> socket.socket:
         connected = socket.create_connection(address, CONNECT_TIMEOUT_S)

@@ -4,25 +4,26 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
-from itertools import groupby
+from functools import partial
+from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any
 
+from quorate.cli.import_export.redis.pages import FIRST_COUNT, pages
 from quorate.cli.import_export.redis.servers import Command, Server
 
-PAGE = 200
 _ID_MAX = (1 << 128) - 1
 _STAND_IN = (b"", b"")
 
 
 def first_page(key: bytes) -> Command:
-    return b"XRANGE", key, b"-", b"+", b"COUNT", b"%d" % PAGE
+    return _entries_after(key, 0, None, FIRST_COUNT)
 
 
-def commands(server: Server, key: bytes, page: list[Any]) -> Iterator[Command]:
+def commands(server: Server, key: bytes, page: Any) -> Iterator[Command]:
     """An entry can be pending after it was deleted. XCLAIM needs the entry, so a stand-in is added and deleted."""
     groups = [_fields(row) for row in server.call(b"XINFO", b"GROUPS", key)]
-    entries = ((_number(row[0]), row[1]) for row in _paged(server, page, (b"XRANGE", key), (b"COUNT",)))
+    entries = ((_number(row[0]), row[1]) for rows in pages(server, page, partial(_entries_after, key)) for row in rows)
     pending = [((_number(row[0]), None) for row in _pending(server, key, group)) for group in groups]
     deleted, is_empty = [], True
     for number, rows in groupby(heapq.merge(entries, *pending, key=itemgetter(0)), itemgetter(0)):
@@ -62,15 +63,21 @@ def _group(server: Server, key: bytes, group: dict[bytes, Any]) -> Iterator[Comm
 
 def _pending(server: Server, key: bytes, group: dict[bytes, Any]) -> Iterator[Any]:
     if group[b"pending"]:
-        command = b"XPENDING", key, group[b"name"]
-        yield from _paged(server, server.call(*command, b"-", b"+", b"%d" % PAGE), command, ())
+        request = partial(_pending_after, key, group[b"name"])
+        yield from chain.from_iterable(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request))
 
 
-def _paged(server: Server, page: list[Any], command: Command, before_count: Command) -> Iterator[Any]:
-    yield from page
-    while len(page) == PAGE and (last := _number(page[-1][0])) < _ID_MAX:
-        page = server.call(*command, _text(last + 1), b"+", *before_count, b"%d" % PAGE)
-        yield from page
+def _entries_after(key: bytes, _done: int, last: Any, count: int) -> Command:
+    return b"XRANGE", key, *_ids_after(last), b"COUNT", b"%d" % count
+
+
+def _pending_after(key: bytes, group: bytes, _done: int, last: Any, count: int) -> Command:
+    return b"XPENDING", key, group, *_ids_after(last), b"%d" % count
+
+
+def _ids_after(row: Any) -> tuple[bytes, bytes]:
+    first = 0 if row is None else _number(row[0]) + 1
+    return (_text(first), b"+") if first <= _ID_MAX else (b"+", b"-")
 
 
 def _fields(row: list[Any]) -> dict[bytes, Any]:

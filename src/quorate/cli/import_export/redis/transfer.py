@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from math import inf
-from typing import TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
 from quorate.cli.import_export.redis import contents
@@ -22,8 +22,13 @@ WRITE_COMMANDS_MAX = 512
 ESTIMATED_EXPIRY_ERROR_MS = 2_000
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
 T = TypeVar("T")
-Summary = tuple[int, int] | str
-"""A key's digest and expiry, or why it cannot be read."""
+
+
+class Summary(NamedTuple):
+    kind: Any
+    digest: int | None
+    """None: the key cannot be read."""
+    expires_ms: int
 
 
 class Transfer:
@@ -48,7 +53,8 @@ class Transfer:
 
     def differing(self, keys: list[bytes]) -> list[bytes]:
         original = self._patiently(keys, partial(_summarise, self._read))
-        copied = self._patiently(keys, partial(_summarise, partial(contents.read, self._target)))
+        kinds = {key: summary.kind for key, summary in original.items()}
+        copied = self._patiently(keys, partial(_summarise, partial(contents.read_copies, self._target, kinds)))
         return [key for key in keys if not self._same(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:
@@ -58,10 +64,10 @@ class Transfer:
         return sum(self._patiently(gone, partial(_ask_each, self._target, b"DEL")).values())
 
     def _same(self, original: Summary, copied: Summary) -> bool:
-        if isinstance(original, str) or isinstance(copied, str):
+        if original.digest is None or original.digest != copied.digest:
             return False
         error_ms = 0 if self._shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
-        return original[0] == copied[0] and abs(original[1] - copied[1]) <= error_ms
+        return abs(original.expires_ms - copied.expires_ms) <= error_ms
 
     def _collides(self, key: bytes) -> bool:
         return self._shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
@@ -123,9 +129,10 @@ def _summarise(
 ) -> None:
     for content in read(keys):
         try:
-            results[content.key] = contents.digest(content), content.expires_ms
-        except KeyRefused as error:
-            results[content.key] = str(error)
+            digest = contents.digest(content)
+        except KeyRefused:  # The next copy reports the reason.
+            digest = None
+        results[content.key] = Summary(content.kind, digest, content.expires_ms)
 
 
 def _replacing(content: Content, persist: bool) -> Iterator[Command]:

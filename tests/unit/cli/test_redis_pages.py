@@ -1,0 +1,36 @@
+"""The import from Redis reads lists and streams in pages that follow the size of their elements."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import hiredis
+import pytest
+
+from quorate.cli.import_export.redis.pages import FIRST_COUNT, pages
+from quorate.cli.import_export.redis.servers import Command, Server
+from quorate.core.limits import COLLECTION_READ_BYTES_MAX, MIB
+from quorate.core.pages.members import TOO_MUCH
+
+LARGE = bytes(4 * MIB)
+
+
+class OneList(Server):
+    def __init__(self, elements: list[bytes]) -> None:
+        self.elements = elements
+
+    def ask(self, *words: bytes) -> Any:
+        page = self.elements[int(words[0]) :][: int(words[1])]
+        return hiredis.ReplyError(f"ERR {TOO_MUCH}") if sum(map(len, page)) > COLLECTION_READ_BYTES_MAX else page
+
+
+def request(done: int, last: Any, count: int) -> Command:
+    return b"%d" % done, b"%d" % count
+
+
+@pytest.mark.parametrize(("small", "large"), [(0, 0), (FIRST_COUNT, 0), (2_000, 0), (0, 40), (700, 40)])
+def test_every_element_is_read_once(small: int, large: int) -> None:
+    server = OneList([b"%d" % number for number in range(small)] + [LARGE] * large)
+    found = list(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request))
+    assert [element for page in found for element in page] == server.elements
+    assert len(found) < 40 + small // 100 + large
