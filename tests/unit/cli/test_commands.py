@@ -14,6 +14,7 @@ from pathlib import Path
 import hiredis
 import pytest
 
+from quorate.api.resp import replies
 from quorate.cli import exit_codes
 from quorate.cli.connections.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
@@ -294,3 +295,23 @@ def test_a_command_with_a_time_limit_uses_it(node: Callable[..., ScriptedNode]) 
     replies += [b"-UNAVAILABLE 1 of 2 replicas answered\r\n"]
     assert run(["put", "b", "k", "v", "--node", scripted.address]) == 5
     assert run(["put", "b", "k", "v", "--node", scripted.address]) == 0
+
+
+@pytest.mark.parametrize("words", ["keys b", "index query b i", "watch b --once"])
+@pytest.mark.parametrize("form", [[], ["--json"]])
+def test_listed_keys_cannot_control_a_terminal(
+    node: Callable[..., ScriptedNode],
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    words: str,
+    form: list[str],
+) -> None:
+    key = "\x1b[2J\x9b1m\nend".encode()
+    state = [b"context", [[key, b"", 1, 0]]]
+    rows = {"keys": key, "index": [key, state] if form else key, "watch": [key, b"set", state]}
+    found = node(replies.encode([b"", [rows[words.split(maxsplit=1)[0]]], 0], False))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert run([*words.split(), *form, "--node", found.address]) == 0
+    line = capsys.readouterr().out.removesuffix("\n")
+    assert line.isprintable()
+    assert "end" in line

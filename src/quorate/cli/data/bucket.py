@@ -22,7 +22,7 @@ from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.descriptions import plan_text, quorum_text
 from quorate.cli.membership.transfers import watch_plan
-from quorate.cli.output.tables import show_document, size_text
+from quorate.cli.output.tables import printable_document, show_document, size_text
 from quorate.core.buckets import ALL_REGIONS, EACH, FOLLOW
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.core.ring.succession import UNDER_WAY
@@ -69,7 +69,7 @@ def list_command(node: str, password: str | None, as_json: bool) -> None:
         name: {**configured.get(name, defaults), **sizes.get(name, {"keys": 0, "bytes": 0})}
         for name in sorted({*configured, *sizes})
     }
-    show_document(document, as_json, lambda _: _print_all(document, configured))
+    show_document(document, as_json, lambda shown: _print_all(shown, printable_document(configured)))
 
 
 def _sizes(link: Link) -> dict[str, dict[str, int]]:

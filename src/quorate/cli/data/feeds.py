@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from pathlib import Path
 from typing import Any
@@ -11,7 +10,7 @@ import click
 
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.connections.link import Link
-from quorate.cli.output.json_values import key_fields, sibling_fields
+from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_document
 from quorate.client.wire.feed_commands import unrepeated
 from quorate.core.errors import CallerError
@@ -67,7 +66,7 @@ def watch_command(
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
             cursor, rows, more, *_ = link.command(*command, cursor)
-            write_bytes(b"".join([_line(row, as_json) + b"\n" for row in unrepeated(rows, repeats)]))
+            write_bytes(b"".join([_line(row, as_json) for row in unrepeated(rows, repeats)]))
             if cursor_file is not None:
                 _store(cursor_file, cursor)
 
@@ -75,9 +74,9 @@ def watch_command(
 def _line(row: list[Any], as_json: bool) -> bytes:
     key, event, (context, siblings, *_), *_ = row
     if not as_json:
-        return b"%b %b" % (event, key)
+        return b"%b %b" % (event, key_line(key))
     state = {"event": event.decode(), "context": context.decode(), "siblings": list(map(sibling_fields, siblings))}
-    return json.dumps({**key_fields(key), **state}, ensure_ascii=False).encode()
+    return json_line({**key_fields(key), **state})
 
 
 def _stored(path: Path | None) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from typing import Any
 
@@ -10,7 +9,7 @@ import click
 
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.connections.link import Link
-from quorate.cli.output.json_values import key_fields, sibling_fields
+from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, table_of
 from quorate.core.errors import CallerError
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
@@ -120,7 +119,7 @@ def query_command(
         while left != 0:
             size = min(left or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
             cursor, entries, *_ = link.command(*command, "LIMIT", size, "CURSOR", cursor)
-            write_bytes(b"".join([(_json_line(*entry) if as_json else entry) + b"\n" for entry in entries]))
+            write_bytes(b"".join([_json_line(*entry) if as_json else key_line(entry) for entry in entries]))
             left = left and left - len(entries)
             if not cursor:
                 return
@@ -132,7 +131,7 @@ def _bytes(text: str) -> bytes:
 
 def _json_line(key: bytes, got: list[Any]) -> bytes:
     document = {**key_fields(key), "context": got[0].decode(), "siblings": [sibling_fields(row) for row in got[1]]}
-    return json.dumps(document, ensure_ascii=False).encode()
+    return json_line(document)
 
 
 def _named(document: dict[str, Any], name: str) -> dict[str, Any]:

@@ -6,7 +6,6 @@ and nothing else; what is only of interest to people goes to stderr.
 
 from __future__ import annotations
 
-import json
 import mimetypes
 import sys
 from pathlib import Path
@@ -17,12 +16,12 @@ import click
 from quorate.cli.common.options import bucket_bytes, key_bytes, node_options, timeout_option, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import SIBLINGS, Ended, NotFound
-from quorate.cli.output.json_values import key_fields, sibling_fields
+from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.errors import CallerError, ConditionNotMet
 from quorate.core.keyspace import canonical_name, check_tag, split_name
 from quorate.core.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
-from quorate.core.plain_text import operands, printable, printable_json, printable_line
+from quorate.core.plain_text import operands, printable
 
 TEXT_TYPE = "text/plain; charset=utf-8"
 
@@ -220,7 +219,7 @@ def keys_command(
             next_cursor, keys, *_ = link.command(*arguments)
             if listing[0] == "KV.RANGE":
                 keys = [split_name(key)[1] for key in keys]
-            write_bytes(b"".join(_key_line(key, as_json) for key in keys))
+            write_bytes(b"".join(json_line(key_fields(key)) if as_json else key_line(key) for key in keys))
             left = None if left is None else left - len(keys)
             following = (next_cursor or b"").decode()
             if not following or left == 0:
@@ -282,12 +281,6 @@ def _guess_type(body: bytes, source: IO[bytes] | None) -> str:
     return TEXT_TYPE
 
 
-def _key_line(key: bytes, as_json: bool) -> bytes:
-    if as_json:
-        return printable_json(json.dumps(key_fields(key), ensure_ascii=False)).encode() + b"\n"
-    return (printable_line(key).encode() if sys.stdout.isatty() else key) + b"\n"
-
-
 def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: bool) -> None:
     if isinstance(reply, list):
         context, rows, *_ = reply
@@ -301,4 +294,4 @@ def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: boo
 
 
 def _print_json(document: Any) -> None:
-    write_bytes(printable_json(json.dumps(document, ensure_ascii=False, indent=1)).encode() + b"\n")
+    write_bytes(json_line(document, indent=1))

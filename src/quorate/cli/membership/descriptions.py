@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.cli.output.tables import duration_text, size_text
+from quorate.core.plain_text import printable_line
 from quorate.core.ring.workers import split_worker_name
 
 RANGES_LENGTH_MAX = 40
@@ -31,7 +32,7 @@ def change_text(document: dict[str, Any]) -> str:
 
 def bucket_text(change: dict[str, Any]) -> str:
     """ "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2"."""
-    what = "the default" if change["bucket"] is None else change["bucket"]
+    what = "the default" if change["bucket"] is None else printable_line(change["bucket"])
     return f"{what} changes from {quorum_text(change['before'])} to {quorum_text(change['after'])}"
 
 

@@ -3,8 +3,22 @@
 from __future__ import annotations
 
 import base64
+import json
+import sys
 from datetime import UTC, datetime
 from typing import Any
+
+from quorate.core.plain_text import printable_json, printable_line
+
+
+def json_line(document: Any, indent: int | None = None) -> bytes:
+    """For stdout, with escapes for all control characters."""
+    return printable_json(json.dumps(document, ensure_ascii=False, indent=indent)).encode() + b"\n"
+
+
+def key_line(key: bytes) -> bytes:
+    """For stdout. A terminal gets escapes in place of control characters, and a pipe gets the exact bytes."""
+    return (printable_line(key).encode() if sys.stdout.isatty() else key) + b"\n"
 
 
 def value_fields(value: bytes, content_type: str) -> dict[str, Any]:

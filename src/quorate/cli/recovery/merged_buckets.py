@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import click
 
+from quorate.core.plain_text import printable
 from quorate.core.ring.metadata import ClusterMetadata
 
 NAMES_SHOWN_MAX: Final = 20
@@ -42,7 +43,7 @@ class LeftOut:
 
     def report(self) -> None:
         for bucket, reason in self.reasons.items():
-            click.echo(f"bucket {bucket.decode(errors='replace')} was left out: {reason}", err=True)
+            click.echo(f"bucket {printable(bucket)} was left out: {reason}", err=True)
         if self.keys:
             advice = "To return a bucket to the backup, restore with --bucket BUCKET --replace"
             click.echo(f"{self.keys} keys were left out. {advice}", err=True)

@@ -7,6 +7,7 @@ import click
 from quorate.cli.connections.link import Link
 from quorate.core.errors import CallerError
 from quorate.core.indexes.declarations import IndexTable
+from quorate.core.plain_text import printable
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
@@ -25,5 +26,5 @@ def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, 
                     else:
                         link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
             except CallerError as error:
-                name = (target or bucket).decode(errors="replace")
-                click.echo(f"bucket {name}: '{index.name}' was not created: {error}", err=True)
+                name = printable(target or bucket)
+                click.echo(printable(f"bucket {name}: '{index.name}' was not created: {error}"), err=True)
