@@ -7,6 +7,7 @@ import gzip
 import json
 import lzma
 import os
+import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,10 @@ TABLES = [
     "Stock,\n,\n" + CSV,
     CSV.replace("sku,city", " SKU , city "),
     "city, sku\nKöln, a1\nOslo, b2",
+    'sku, city\na1, "Köln"\nb2, Oslo',
+    CSV.replace(",", " , "),
+    CSV.replace("\n", "  \n"),
+    CSV.replace("b2", "\ufeffsku,city\r\nb2"),
     ",,\n,sku,city\n,a1,Köln\n,b2,Oslo\n\x1a",
     'sku,city\r"a1",Köln\nb2,"Oslo",\r\n',
 ]
@@ -77,6 +82,7 @@ def test_a_pipe_is_read_like_a_file() -> None:
         (b"name,kind\nx,sku\ny,z\n", "--key", None),
         (gzip.compress(CSV.encode(), mtime=0)[:-5], "gzip", None),
         (json.dumps(ROWS, indent=1).encode()[:-9], "array", None),
+        (tarfile.TarInfo("rows.csv").tobuf() + b"city,sku\nOslo,b2\n", "tar archive", None),
         (b"REDIS0011\xfa", "redis://", None),
     ],
 )
@@ -88,9 +94,13 @@ def test_an_ambiguous_file_is_refused(tmp_path: Path, data: bytes, advice: str, 
 
 def test_files_that_earlier_releases_read_keep_their_rows(tmp_path: Path) -> None:
     path = tmp_path / "rows.csv"
-    assert read(path, b'sku, note\na," x\ry"\n') == [{"sku": "a", " note": " x\ry"}]
-    assert read(path, b"sku, note\na, x\n", trim=True) == [{"sku": "a", "note": "x"}]
+    assert read(path, b'sku,note\na ," x\ry"\n') == [{"sku": "a ", "note": " x\ry"}]
+    assert read(path, b"sku, note\na, x\n", trim=False) == [{"sku": "a", " note": " x"}]
     assert read(path, b",sku\n,a\n1,b\n") == [{"": "", "sku": "a"}, {"": "1", "sku": "b"}]
     assert read(path, b"sku\na;b\n") == [{"sku": "a;b"}]
     for bad in ("{oops", "[oops", "oops"):
         assert read(tmp_path / "rows.txt", f"{bad}\n{LINES}".encode()) == [1, *ROWS]
+
+
+def test_json_in_a_table_stays_text(tmp_path: Path) -> None:
+    assert read(tmp_path / "rows.tsv", b'note\tsku\n{"a": 1}\ta1\n') == [{"note": '{"a": 1}', "sku": "a1"}]

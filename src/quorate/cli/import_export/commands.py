@@ -31,7 +31,7 @@ from quorate.cli.import_export.saved_files import STDIN, layout_options, open_sa
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
 from quorate.cli.output.tables import progress_bar
 from quorate.core.errors import CallerError, Unavailable
-from quorate.core.plain_text import printable
+from quorate.core.plain_text import printable, printable_json
 from quorate.server.directory.json_files import reason
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
@@ -110,8 +110,8 @@ def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any
 def open_any_rows(file: Path, source: BinaryIO, bucket: bytes, key_field: str | None, layout: Layout) -> Rows:
     """A reader for `source`, in whichever format it is. Raises `CallerError`."""
     rows = dynamodb_rows.open_items(source, bucket, key_field) or open_rows(file, source, key_field, layout)
-    if isinstance(rows, CsvRows) and any(name != name.strip() for name in rows.header.columns):
-        click.echo("Spaces around column names are stored too. To remove them, add --trim", err=True)
+    if isinstance(rows, CsvRows) and (rows.header.spaced or rows.header.padded):
+        click.echo("Spaces around column names and values are removed. To keep them, add --no-trim", err=True)
     return rows
 
 
@@ -209,7 +209,7 @@ def export_command(
 async def _export(
     name: bytes, out: BinaryIO, node: str, password: str | None, concurrency: int, patience: Patience
 ) -> int:
-    terminal = sys.stderr.isatty() and not sys.stdout.isatty()
+    terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
 
     def on_page(done: int) -> None:
         if terminal:
@@ -218,7 +218,7 @@ async def _export(
     async with ClusterAccess(node, password, patience.attempt_ms) as access:
         exporter = Exporter(access.bucket(name), patience, concurrency, on_page, partial(access.part, name))
         async for line in exporter.lines():
-            out.write(marked(line))
+            out.write(printable_json(marked(line).decode()).encode() if escapes else marked(line))
     if terminal:
         click.echo("\r", nl=False, err=True)
     return exporter.keys

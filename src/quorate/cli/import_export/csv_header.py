@@ -25,7 +25,7 @@ class Layout(NamedTuple):
     encoding: str | None = None
     delimiter: str | None = None
     header_line: int | None = None
-    trim: bool = False
+    trim: bool = True
 
 
 class Header(NamedTuple):
@@ -37,6 +37,8 @@ class Header(NamedTuple):
     """Bytes from the start of the file to the first row."""
     spaced: bool = False
     """True if spaces after a delimiter are not part of the field."""
+    padded: tuple[int, ...] = ()
+    """The columns whose names end with spaces. Those after their values are not part of the field either."""
 
 
 def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
@@ -50,8 +52,8 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     if not readings[0]:
         raise CallerError("the file has no header line that names the columns")
     first = readings[0][0]
-    if key_field in first.columns and first.delimiter == "," and not (skipped or layout.trim):
-        return _checked(first)  # Earlier releases read this file, so its names stay as they are.
+    if key_field in first.columns and first.delimiter == "," and not skipped:
+        return _finished(first, key_field, layout)
     found = [header for rows in readings if (header := _header_among(rows, key_field))]
     if not found:
         names = max((rows[0].columns for rows in readings if rows), key=len)
@@ -63,7 +65,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     if len(found) > 1:
         choices = " or ".join(repr(header.delimiter) for header in found)
         raise CallerError(f"the delimiter may be {choices}. Choose one with --delimiter")
-    return _checked(_tidied(found[0], key_field))
+    return _finished(found[0], key_field, layout)
 
 
 def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
@@ -99,15 +101,19 @@ def _loose(name: str) -> str:
     return re.sub(r"[\s_-]+", " ", _trimmed(name)).casefold()
 
 
-def _tidied(header: Header, key_field: str) -> Header:
+def _finished(header: Header, key_field: str, layout: Layout) -> Header:
     """Trim the names, and spell that of the key column as the user did."""
-    names = [_trimmed(name) for name in header.columns]
+    names = list(header.columns)
+    if layout.trim and key_field == key_field.strip():
+        padded = tuple(index for index, name in enumerate(names) if name.strip() and name.endswith(" "))
+        header = header._replace(spaced=any(name.startswith(" ") for name in names[1:]), padded=padded)
+        names = [_trimmed(name) for name in names]
     if key_field not in names:
         alike = [name for name in names if _loose(name) == _loose(key_field)]
         if len(alike) > 1:
             raise CallerError(f"the key may be in the column {' or '.join(alike)}. Choose one with --key")
         names[names.index(alike[0])] = key_field
-    return header._replace(columns=names, spaced=any(name.startswith(" ") for name in header.columns[1:]))
+    return _checked(header._replace(columns=names))
 
 
 def _checked(header: Header) -> Header:

@@ -82,7 +82,7 @@ def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout 
 def is_csv(path: Path, file: BinaryIO, layout: Layout) -> bool:
     """Decide by the options, or else by the file's name, or else by its first lines."""
     name = re.sub(r"\.(gz|bz2|xz)$", "", path.name.lower())
-    if layout.delimiter or layout.header_line or name.endswith(".csv"):
+    if layout.delimiter or layout.header_line or name.endswith((".csv", ".tsv")):
         return True
     file.seek(0)
     head = file.read(64 * 1024).replace(BYTE_ORDER_MARK, b"").strip()
@@ -195,16 +195,21 @@ class JsonRows(LineRows):
 
 
 class CsvRows(Rows):
-    """Delimited values as in RFC 4180, with a header. Empty rows and empty columns without a name are left out."""
+    """Delimited values as in RFC 4180, with a header.
+
+    Empty rows, empty columns without a name, and repeats of the header (in concatenated files) are left out.
+    """
 
     def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECTED) -> None:
         super().__init__(file)
         self._key_field = key_field
         self._after_first_line = (0, 0)
         self._first_line = b""
-        start = self.offset
-        self.header = find_header(file.read(HEAD_BYTES_MAX), key_field, layout)
+        start, head = self.offset, file.read(HEAD_BYTES_MAX)
+        self.header = find_header(head, key_field, layout)
         self._columns = self.header.columns
+        text = head[: self.header.size].strip().splitlines()[-1]
+        self._headers = (text, BYTE_ORDER_MARK + text) if len(self._columns) > 1 else ()
         self._width = max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
         self.seek(start + self.header.size, self.header.line)
         self._empty = self._empty_columns()
@@ -225,6 +230,8 @@ class CsvRows(Rows):
     def _document(self, fields: list[str]) -> dict[str, str]:
         if len(fields) < self._width or any(fields[len(self._columns) :]):
             raise CallerError(f"{len(fields)} fields, but the header names {len(self._columns)} columns")
+        for index in self.header.padded:
+            fields[index] = fields[index].rstrip(" ")
         document: dict[str, str] = {}
         for index, (name, field) in enumerate(zip(self._columns, fields, strict=False)):
             if index not in self._empty:
@@ -269,7 +276,7 @@ class CsvRows(Rows):
                 continue
             if fields is None:
                 return
-            if any(field.strip(" \t\x1a") for field in fields):
+            if any(field.strip(" \t\x1a") for field in fields) and self._first_line.strip() not in self._headers:
                 yield line, fields
 
     def _lines_of_record(self) -> Iterator[str]:

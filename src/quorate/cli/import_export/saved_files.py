@@ -48,6 +48,7 @@ _UNREADABLE = {
     ),
     rb"PK\x03\x04|\xd0\xcf\x11\xe0": "it is a workbook or a ZIP archive. Save it as CSV, or unpack it",
     rb"\x28\xb5\x2f\xfd": "it is compressed with zstd. Pipe it through `zstd -dc`, with - as the file's name",
+    rb"(?s).{257}ustar(\x0000|  \0)": "it is a tar archive. Unpack it, or pipe one file of it with `tar -xOf`",
     rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
 }
 _DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
@@ -62,7 +63,11 @@ def layout_options(function: F) -> F:
 
     found: Any = command
     for option in (
-        click.option("--trim", is_flag=True, help="Remove spaces around CSV column names, and after delimiters."),
+        click.option(
+            "--trim/--no-trim",
+            default=True,
+            help="If CSV column names have spaces around them, remove these, also from the values.  [default: trim]",
+        ),
         click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
         click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
         click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
@@ -141,7 +146,7 @@ def _converted(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> 
 
 def _head(file: BinaryIO) -> bytes:
     file.seek(0)
-    return file.read(16)
+    return file.read(512)
 
 
 def _unpack(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, out: BinaryIO) -> None:
