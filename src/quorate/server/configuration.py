@@ -11,7 +11,9 @@ between nodes. `insecure` lifts the rule, and the node says so in its log at eve
 from __future__ import annotations
 
 import difflib
+import re
 import tomllib
+import unicodedata
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Literal
@@ -150,6 +152,9 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     for name in ("join", "peers"):
         if isinstance(text := settings.get(name), str):
             settings[name] = [address.strip() for address in text.split(",") if address.strip()]
+    for name in ("engine", "conflicts", "log_format", "log_level"):
+        if isinstance(choice := settings.get(name), str):
+            settings[name] = choice.lower()
     unknown = [name for name in settings if name not in NodeConfiguration.__struct_fields__]
     if unknown:
         raise StartupError(f"unknown configuration {_describe(unknown)}{f' in {path}' if path else ''}")
@@ -229,13 +234,25 @@ def check_grace(grace_s: int) -> None:
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(saved_text(path.read_bytes()))
+        text = saved_text(path.read_bytes())
+        return tomllib.loads(text)
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
     except UnicodeDecodeError:
-        raise StartupError(f"configuration {path} is not UTF-8 text") from None
+        raise StartupError(f"configuration {path} is not UTF-8 text. Save it as UTF-8") from None
     except tomllib.TOMLDecodeError as error:
-        raise StartupError(f"configuration {path} is not valid TOML: {error}") from None
+        raise StartupError(f"configuration {path} is not valid TOML: {error}{_toml_advice(text, error)}") from None
+
+
+def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Name mistakes that are hard to see in an editor. The line itself is not shown: it may hold a password."""
+    place = re.search(r"line (\d+), column (\d+)", str(error))
+    rest = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :] if place else ""
+    if rest and not rest[0].isascii():
+        return f". Replace the character {unicodedata.name(rest[0], hex(ord(rest[0])))} there"
+    if str(error).startswith("Invalid value"):
+        return '. Put text in "quotes", and write true and false in lower case'
+    return ""
 
 
 def _describe(unknown: list[str]) -> str:
@@ -311,7 +328,7 @@ def _check_labels(configuration: NodeConfiguration) -> None:
     for what, length_max in (("name", NAME_LENGTH_MAX), *((label, LABEL_LENGTH_MAX) for label in labels)):
         text = getattr(configuration, what)
         if len(text) > length_max or not text.isprintable():
-            raise StartupError(f"a node's {what} has at most {length_max} printable characters")
+            raise StartupError(f"a node's {what} has at most {length_max} printable characters; got {text[:64]!r}")
     if "," in configuration.region:  # Buckets name their regions so: eu,us.
         raise StartupError(f"a region's name has no comma; got '{configuration.region}'")
     if configuration.weight is not None and not 1 <= configuration.weight <= MEMBER_WEIGHT_MAX:

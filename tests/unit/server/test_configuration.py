@@ -53,11 +53,18 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
         (f"zone = '{'z' * 256}'", "a node's zone has at most 255 printable characters"),
         ("region = 'eu,us'", "a region's name has no comma; got 'eu,us'"),
         ("this is not toml", "is not valid TOML"),
+        ("data = 'd'\nname =\u00a0'n1'", "line 2.*NO-BREAK SPACE"),
+        ("insecure = True\n", "lower case"),
     ],
 )
 def test_mistakes_are_named(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(StartupError, match=message):
         load_configuration(write(tmp_path / "n.toml", text), {})
+
+
+def test_a_choice_may_be_in_capitals(tmp_path: Path) -> None:
+    found = load_configuration(write(tmp_path / "n.toml", "log_level = 'INFO'\nengine = 'RocksDB'"), {})
+    assert (found.log_level, found.engine) == ("info", "rocksdb")
 
 
 @pytest.mark.parametrize("name", ["join", "peers"])
