@@ -51,6 +51,10 @@ async def get_cell(call: Call) -> web.StreamResponse:
         raise Problem("wrong-type", wrong_type(kind, _kind(call)))
     if not found:
         raise Problem("not-found", "the key holds no such cell")
+    if "If-Match" in call.options and not call.options["If-Match"].wildcard:
+        raise Problem("condition-not-met", "a cell has no ETag. Send If-Match with a GET of the whole key")
+    if "If-None-Match" in call.options and call.options["If-None-Match"].wildcard:
+        return web.Response(status=304, headers=SAFE_HEADERS)
     return await _answer(call, value_of(found))
 
 

@@ -134,8 +134,9 @@ _CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 CELLS = (
     Route(
         "GET", _CELL_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", cells.get_cell,
-        (_CELL, _problem(404, "There is no such cell."), _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, p.KEY, p.CELL, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS), group="values",
+        (_CELL, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
+         _problem(412, "If-Match has a tag, and a cell has none."), _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, p.KEY, p.CELL, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]), group="values",
     ),
     Route(
         "PUT", _CELL_PATH, "putCell", "Set a field or score, or add a member.", cells.put_cell,

@@ -130,3 +130,14 @@ def test_changes_that_cannot_check_a_condition_refuse_it() -> None:
         assert (await http.ask("GET", KEY, headers={f"X{number}": "1" for number in range(70)})).status == 431
 
     run(story)
+
+
+def test_a_read_of_a_cell_does_not_ignore_conditions() -> None:
+    async def story(http: Session) -> None:
+        cell = f"{KEY}/cells/milk"
+        assert (await http.get(cell, If_Match='"a"')).status == 404
+        await http.put(cell)
+        for name, statuses in (("If_Match", [412, 200]), ("If_None_Match", [200, 304])):
+            assert [(await http.get(cell, **{name: tag})).status for tag in ('"a"', "*")] == statuses
+
+    run(story)
