@@ -113,6 +113,24 @@ def test_each_collection_is_edited_and_keeps_its_lifetime(page: Page, client: An
     assert client.pfcount("ordered:visitors") == 2
 
 
+def test_an_edit_never_undoes_what_happened_after_the_key_was_shown(page: Page, client: Any) -> None:
+    def is_refused(button: str) -> bool:
+        page.click(button)
+        page.until(lambda: page.text("entry-result"), "the edit has ended")
+        return page.text("entry-result").startswith("Not done")
+
+    client.hset("carts:session", "visits", 1)
+    page.open_key("carts", "session")
+    page.fill("member-value-0", "7")
+    client.hincrby("carts:session", "visits")
+    assert is_refused("member-save-0")
+    assert client.hget("carts:session", "visits") == b"2"
+    client.delete("carts:session")
+    page.fill("add-name", "user")
+    assert is_refused("add")
+    assert not client.exists("carts:session")
+
+
 def test_siblings_are_merged_and_a_delete_is_confirmed(page: Page, node: Cluster, client: Any) -> None:
     for value in (b"milk", b"eggs"):
         ask(node, "PUT", "dana", value, Content_Type="text/plain", Quorate_Context="")
@@ -174,7 +192,10 @@ def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
     page.fill("bucket-field-ttl", "3600")
     page.click("bucket-save")
     page.until(lambda: "Changed" in page.text("bucket-result"), "it is changed")
-    assert b"ttl=3600" in node.cli("bucket", "show", "sessions").stdout
+    page["bucket-field-conflicts"].send_keys("lww")
+    page.click("bucket-save")
+    page.click("confirm-no")  # The change would drop siblings.
+    assert {b"ttl=3600", b"conflicts=siblings"} <= set(node.cli("bucket", "show", "sessions").stdout.split())
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])

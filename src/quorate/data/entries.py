@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import isnan
 from typing import NamedTuple
 
@@ -18,8 +19,8 @@ from quorate.core.store import GetResult, PutRequest
 from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import string_put
-from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically
+from quorate.data.session import Operation, Session
+from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 
@@ -76,17 +77,46 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     """Replace the values that a reader has `seen`, or without a context create the key.
 
     False: nothing was written, because the key was created, deleted or given another type since. In a `conflicts=none`
-    bucket, any change counts. Elsewhere, a value that was written since stays as a sibling.
+    bucket, any change counts, and in an `lww` bucket any new value. Elsewhere, a new value stays as a sibling.
     """
     session.database.check_value(value)
     found = await session.get_before_write(key)
     if found.collection is not None or found.found != (seen is not None):
         return False
     context = found.context if seen is None else seen
+    has_unseen = any(one.counter > context.clock.get(one.actor, 0) for one in found.siblings)
+    if has_unseen and session.store.bucket_properties(key[0]).conflicts == "lww":
+        return False
     request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
     if session.is_register(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
     return (await session.put(request)).done
+
+
+def text_of(value: CellValue) -> bytes | None:
+    """A member's value as a person sees it."""
+    if isinstance(value, int | float):
+        return repr(value).removesuffix(".0").encode()
+    assert value is None or isinstance(value, bytes)
+    return value
+
+
+async def if_key(session: Session, key: Key, exists: bool | None, change: Callable[[Session], Operation[bool]]) -> bool:
+    """Make a change only if the key `exists`, or only if it does not (None: in any case). False: nothing was written.
+
+    Adding to a collection that has expired or was deleted would create a key without its lifetime.
+    """
+
+    async def body(inside: Session) -> bool:
+        return (exists is None or (await inside.get_before_write(key)).found == exists) and await change(inside)
+
+    return await atomically_if_possible(session, [key], body)
+
+
+async def has_member(session: Session, key: Key, kind: bytes, name: bytes, seen: bytes) -> bool:
+    """True if a field or member still has the value that a reader has `seen`."""
+    found = await cells.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
+    return bool(found) and text_of(value_of(found)) == seen
 
 
 async def set_member(session: Session, key: Key, kind: bytes, name: bytes, value: bytes | None) -> None:

@@ -5,10 +5,12 @@ The key is in the query, because browsers cannot send the path segments `.` and 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Final, Literal
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from quorate.api.arguments import content_type
 from quorate.api.http import parameters as p
@@ -22,6 +24,7 @@ from quorate.core.cells import HASH, SET, SORTED_SET
 from quorate.core.errors import CallerError
 from quorate.core.key_summary import summary_of
 from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.core.record import Sibling
 from quorate.core.store import KeysRequest, PutRequest
 from quorate.data import entries
 from quorate.data.fan_out import for_each
@@ -91,11 +94,16 @@ class SaveEdit(_Edit, frozen=True, tag="save"):
 
 
 class SetEdit(_Edit, frozen=True, tag="set"):
-    """Set a field or a score, or add a member."""
+    """Set a field or a score, or add a member. With `seen`, only if it still has that value.
+
+    With `exists`, only if the key exists (true) or does not (false).
+    """
 
     type: Literal["hash", "set", "sorted-set", "hyperloglog"]
     name: Name
     value: Name = ""
+    seen: Name | None = None
+    exists: bool | None = None
 
 
 class RemoveEdit(_Edit, frozen=True, tag="remove"):
@@ -106,10 +114,11 @@ class RemoveEdit(_Edit, frozen=True, tag="remove"):
 
 
 class AppendEdit(_Edit, frozen=True, tag="append"):
-    """Append elements to a list, or an entry with these fields and values to a stream."""
+    """Append elements to a list, or an entry with these fields and values to a stream. `exists`: as for `set`."""
 
     type: Literal["list", "stream"]
     values: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=1_000)]
+    exists: bool | None = None
 
 
 class ElementEdit(_Edit, frozen=True, tag="element"):
@@ -172,7 +181,7 @@ async def get_entry(call: Call) -> web.StreamResponse:
             _ttl_ms(session, expiry_ms),
             encode_context(found.context),
             page.total,
-            documents_of(found.siblings),
+            _documents_of(found.siblings),
             [_row(row) for row in page.rows],
             None if page.after is None else name_of(page.after),
         )
@@ -180,19 +189,24 @@ async def get_entry(call: Call) -> web.StreamResponse:
     return await send(call, 200, json_headers(), msgspec.json.encode(await call.perform(read)))
 
 
+def _documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
+    """A value without a content type gets none here, or saving it would store the default."""
+    pairs = zip(documents_of(siblings), siblings, strict=True)
+    return [replace(document, content_type=sibling.content_type) for document, sibling in pairs]
+
+
 def _row(row: entries.Row) -> MemberRow:
     name, value = name_of(row.name), row.value
     if isinstance(value, list):
         return MemberRow(name, [name_of(part) for part in value])
-    if isinstance(value, int | float):
-        return MemberRow(name, repr(value).removesuffix(".0"))
-    return MemberRow(name, None if value is None else name_of(value))
+    text = entries.text_of(value)
+    return MemberRow(name, None if text is None else name_of(text))
 
 
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
     if not await call.perform(lambda session: _apply(session, _key(call), request.edit)):
-        detail = "the key exists already, or has changed since it was read. Read it again"
+        detail = "the key exists already, or has changed or expired since it was read. Read it again"
         raise Problem("condition-not-met", detail, outcome="not done")
     return web.Response(status=204)
 
@@ -209,18 +223,15 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
         case ElementEdit():
             value = None if edit.value is None else _value(session, edit.value)
             return await entries.change_element(session, key, b"%d" % edit.index, _raw(edit.seen), value)
-        case SetEdit(type="hyperloglog"):
-            await hyperloglogs.add(session, key, [_raw(edit.name)])
         case SetEdit():
-            value = None if edit.type == "set" else _value(session, edit.value)
-            await entries.set_member(session, key, _KINDS[edit.type], _raw(edit.name), value)
+            return await entries.if_key(session, key, edit.exists, partial(_set, key, edit))
+        case AppendEdit():
+            return await entries.if_key(session, key, edit.exists, partial(_append, key, edit))
         case RemoveEdit(type="stream"):
             ids = [parse_id(_raw(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
         case RemoveEdit():
             await cells.remove(session, key, _KINDS[edit.type], [_raw(edit.name)])
-        case AppendEdit():
-            await _append(session, key, edit.type, [_value(session, one) for one in edit.values])
         case ExpireEdit():
             await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
         case _:
@@ -228,13 +239,27 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
     return True
 
 
-async def _append(session: Session, key: Key, kind: str, values: list[bytes]) -> None:
-    if kind == "list":
+async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
+    name = _raw(edit.name)
+    if edit.type == "hyperloglog":
+        await hyperloglogs.add(session, key, [name])
+        return True
+    kind = _KINDS[edit.type]
+    if edit.seen is not None and not await entries.has_member(session, key, kind, name, _raw(edit.seen)):
+        return False
+    await entries.set_member(session, key, kind, name, None if kind == SET else _value(session, edit.value))
+    return True
+
+
+async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
+    values = [_value(session, one) for one in edit.values]
+    if edit.type == "list":
         await lists.push(session, key, values, left=False)
     elif len(values) % 2:
         raise CallerError("an entry of a stream has a value for each field")
     else:
         await access.update(session, key, lambda stream: stream_entries.add(stream, stream_entries.NewId(), values))
+    return True
 
 
 def _key(call: Call) -> Key:

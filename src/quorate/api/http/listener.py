@@ -58,6 +58,8 @@ if TYPE_CHECKING:
 
 FAILURES_LOGGED_MAX = 10
 """Requests that failed and are logged, each second."""
+_LOGGED_IF_SLOW = re.compile(r"\w+ /v1/buckets/[^/]+/(keys|entry|range|transaction)\b|GET /v1/buckets/[^/]+/indexes/")
+"""Not the console's listings, operators' changes, or change feeds, whose streams stay open on purpose."""
 _REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a body that was refused is read and dropped, so that its sender gets to see why."""
@@ -245,10 +247,9 @@ class HttpListener(web.Server):
         return response
 
     def _log_slow(self, request: web.BaseRequest, duration_ms: float) -> None:
-        """Requests for keys are logged without their bodies. The console's listings are left out."""
+        """Requests for keys are logged without their bodies."""
         target = request.headers.get("X-Amz-Target") or request.raw_path
-        on_keys = target.startswith("/v1/buckets/") and target.count("/") > 3 and "/entries?" not in target
-        if on_keys or "X-Amz-Target" in request.headers:
+        if _LOGGED_IF_SLOW.match(f"{request.method} {target}") or "X-Amz-Target" in request.headers:
             arguments = [part.encode(errors="backslashreplace") for part in ("HTTP", request.method, target)]
             address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
             log = self.command_log

@@ -1,11 +1,11 @@
 // What buckets declare: shown, and changed.
 
 import { get, segment, send } from "./api.js";
-import { byId, h, say, show, table } from "./dom.js";
+import { byId, confirmed, h, say, show, table } from "./dom.js";
 
 const FIELDS = {
   n: ["Replicas (n)", "number"], r: ["Read quorum (r)", "number"], w: ["Write quorum (w)", "number"],
-  conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["Lifetime in s (0: for ever)", "number"],
+  conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["Lifetime in s (0: forever)", "number"],
   durability: ["Durability", ["os", "fsync"]], strict: ["Strict", ["false", "true"]],
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
@@ -65,6 +65,8 @@ async function save() {
     const text = byId(`bucket-field-${name}`)?.value ?? String(value);
     if (text !== String(value)) changes[name] = typeof value === "number" || (name === "w" && text !== "each") ? Number(text) : typeof value === "boolean" ? text === "true" : text;
   }
+  const dropsSiblings = changes.conflicts && loaded.properties.conflicts === "siblings";
+  if (dropsSiblings && !(await confirmed("Drop all siblings?", "Each key of this bucket keeps only its latest value. The others are lost for good.", "Change the bucket"))) return;
   try {
     draw(await send("PUT", `/v1/buckets/${segment(loaded.bucket)}`, changes));
     say(byId("bucket-result"), Object.keys(changes).length ? "Changed." : "No change.");

@@ -76,11 +76,12 @@ export const fact = (name, value, id) => h("div", {}, h("dt", {}, name), h("dd",
 /** Text in which `commands` appear as code. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
-/** Resolves to true if the user confirms the deletion. */
-export function confirmed(question, subject) {
+/** Resolves to true if the user confirms an action that destroys data. */
+export function confirmed(question, subject, action = "Delete") {
   const dialog = byId("confirm");
   byId("confirm-title").textContent = question;
   byId("confirm-subject").textContent = subject;
+  byId("confirm-yes").textContent = action;
   dialog.showModal();
   return new Promise((resolve) => {
     const answer = (yes) => () => {

@@ -15,7 +15,7 @@ export const TYPES = {
 
 export function editorOf(entry, edit) {
   if (entry.type === "string") return stringEditor(entry, edit);
-  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), edit && addForm(entry.type, edit));
+  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), edit && addForm(entry.type, edit, true));
 }
 
 /** A text field for a value: `{area, read, binary}`. Browsers turn carriage returns into line feeds. */
@@ -65,7 +65,7 @@ function stringEditor({ siblings, context }, edit) {
 /** The context goes back with the write, so that it replaces only the values that were shown. */
 export function stringForm(sibling, context, edit, action = "Save") {
   const { area, read, binary } = field(valueOf(sibling), { id: "value", rows: 7 });
-  const type = h("input", { id: "content-type", value: sibling.content_type, maxlength: 255, spellcheck: "false" });
+  const type = h("input", { id: "content-type", value: sibling.content_type, placeholder: "none", maxlength: 255, spellcheck: "false" });
   const save = () => {
     const isJson = !binary && /^application\/(.+\+)?json\b/.test(type.value);
     if (isJson && !parses(area.value)) return say(byId("entry-result"), "Not saved: the value is not valid JSON. Correct it, or change the content type.", true);
@@ -95,7 +95,7 @@ function membersTable({ type, members }, edit) {
 
 function memberRow(type, { name, value }, index, edit) {
   const label = `${TYPES[type].name} ${shown(name)}`;
-  const change = (next) => (type === "list" ? { action: "element", index: Number(name), seen: value, value: next } : next === null ? { action: "remove", type, name } : { action: "set", type, name, value: next });
+  const change = (next) => (type === "list" ? { action: "element", index: Number(name), seen: value, value: next } : next === null ? { action: "remove", type, name } : { action: "set", type, name, seen: value, value: next });
   const remove = async () => (await confirmed(`Delete this ${type === "list" ? "element" : type === "stream" ? "entry" : TYPES[type].name}?`, shown(type === "list" ? value : name))) && edit(change(null));
   let cell = null;
   let save = null;
@@ -114,12 +114,13 @@ function memberRow(type, { name, value }, index, edit) {
   );
 }
 
-export function addForm(type, edit) {
+/** The node refuses the edit unless the key `exists`, or does not: an expired key must not return without its lifetime. */
+export function addForm(type, edit, exists) {
   const labels = type === "stream" ? { name: "field", value: "value" } : type === "list" ? { value: "element" } : TYPES[type];
   const [name, value] = ["name", "value"].map((part) => h("input", { id: `add-${part}`, autocomplete: "off", spellcheck: "false", required: part === "name" }));
-  const add = () => edit(TYPES[type].appends ? { action: "append", type, values: labels.name ? [name.value, value.value] : [value.value] } : { action: "set", type, name: name.value, value: value.value });
+  const add = () => edit(TYPES[type].appends ? { action: "append", type, exists, values: labels.name ? [name.value, value.value] : [value.value] } : { action: "set", type, exists, name: name.value, value: value.value });
   return form(
     { class: "row" }, add, labels.name && h("label", { class: "grow" }, `New ${labels.name}`, name),
-    labels.value && h("label", { class: "grow" }, labels.name ? `Its ${labels.value}` : `New ${labels.value}`, value), h("button", { id: "add" }, TYPES[type].appends ? "Append" : "Add"),
+    labels.value && h("label", { class: "grow" }, labels.name ? `Its ${labels.value}` : `New ${labels.value}`, value), h("button", { id: "add" }, TYPES[type].appends ? "Append" : exists && labels.value ? "Add or replace" : "Add"),
   );
 }

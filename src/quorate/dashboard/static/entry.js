@@ -122,7 +122,7 @@ export function newEntry(inBucket) {
     location.hash = linkTo(...names);
     return onEdited(...names, await get(entryPath(...names)));
   };
-  const drawForm = () => show(form, type.value === "string" ? stringForm({ value: "", content_type: "text/plain" }, null, create) : addForm(type.value, create));
+  const drawForm = () => show(form, type.value === "string" ? stringForm({ value: "", content_type: "text/plain" }, null, create) : addForm(type.value, create, false));
   type.addEventListener("change", drawForm);
   drawForm();
   show(byId("entry"), h("h3", {}, "New key"), h("div", { class: "row" }, h("label", { class: "grow" }, "Bucket", bucket), h("label", { class: "grow" }, "Key", key), h("label", {}, "Type", type)), form);

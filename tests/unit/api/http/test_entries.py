@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.unit.http_session import Session, run
 
 ENTRY = "/v1/buckets/carts/entry?key=.."
@@ -38,5 +40,64 @@ def test_members_come_page_by_page() -> None:
         assert (first["count"], first["members"], first["after"]) == (3, [{"name": "", "value": "1.5"}], "")
         rest = (await http.get(f"{ENTRY}&after=")).json()
         assert ([one["name"] for one in rest["members"]], rest["after"]) == (["b", "c"], None)
+
+    run(story)
+
+
+def test_a_value_without_a_content_type_is_shown_without_one() -> None:
+    async def story(http: Session) -> None:
+        await edit(http, action="save", value="milk")
+        assert (await http.get(ENTRY)).json()["siblings"][0]["content_type"] == ""
+
+    run(story)
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
+    async def story(http: Session) -> None:
+        http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
+        await edit(http, action="save", value="milk")
+        seen = (await http.get(ENTRY)).json()["context"]
+        assert await edit(http, action="save", value="eggs", context=seen) == 204
+        assert await edit(http, action="save", value="tea", context=seen) == 412
+
+    run(story)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("kind", ["hash", "sorted-set"])
+def test_a_member_is_changed_only_as_it_was_seen(conflicts: str, kind: str) -> None:
+    async def story(http: Session) -> None:
+        http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
+        member = {"action": "set", "type": kind, "name": "milk"}
+        assert [await edit(http, **member, value="1", exists=False) for _ in range(2)] == [204, 412]
+        assert [await edit(http, **member, value=value, seen="1") for value in "23"] == [204, 412]
+        assert (await http.get(ENTRY)).json()["members"] == [{"name": "milk", "value": "2"}]
+
+    run(story)
+
+
+def test_an_edit_does_not_bring_back_an_expired_collection() -> None:
+    async def story(http: Session) -> None:
+        http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
+        field = {"action": "set", "type": "hash", "name": "milk", "value": "1"}
+        assert (await http.put("/v1/buckets/carts/keys/%2E%2E/cells/milk?ttl=1", b"1")).status == 204
+        http.clock.wall += 2_000
+        assert await edit(http, **field, seen="1") == 412
+        assert await edit(http, **field, exists=True) == 412
+        assert await edit(http, action="append", type="list", values=["a"], exists=True) == 412
+        assert (await http.get(ENTRY)).json()["type"] == "none"
+
+    run(story)
+
+
+def test_the_slow_log_has_requests_for_keys_and_none_that_wait_on_purpose() -> None:
+    async def story(http: Session) -> None:
+        log = http.server.command_log
+        log.slow_ms = 0.0
+        for rest in ("keys/changes", "entry?key=a", "entries", "changes?limit=0", "indexes/age?limit=0"):
+            await http.get(f"/v1/buckets/carts/{rest}")
+        logged = [entry.arguments[2].removeprefix(b"/v1/buckets/carts/") for entry in reversed(log.entries)]
+        assert logged == [b"keys/changes", b"entry?key=a", b"indexes/age?limit=0"]
 
     run(story)
