@@ -1,17 +1,18 @@
 """Count the instructions that three nodes execute for one request, here and in a release.
 
-    python benchmarks/instructions.py [--release PATH] [--requests 256] [--keep FOLDER]
+    python benchmarks/instructions.py [--last | --release PATH] [--requests 256] [--keep FOLDER]
 
-Exits with 1 if put, get, HSET or the conditional put needs over 3% more instructions here. PATH is a checkout after
-`make compile`. By default, the last release is taken from the git history and compiled once, in build/instructions.
+Exits with 1 if any request needs over 3% more instructions here. The release is ec8aa74, because small losses add up
+over several releases. `--last` takes the last release instead. It comes from the git history, and is compiled once, in
+build/instructions. PATH is any checkout after `make compile`.
 
 Unlike times, the counts hardly depend on what else the machine does. They leave out the kernel, reading the clock, and
 waiting for memory.
 
 The nodes run under callgrind (Debian: apt install valgrind libfaketime), which is about 50 times slower. Their clocks
-almost stand still, or timeouts and periodic work would distort the counts. One connection sends 16 requests at a time,
-on different keys that exist, with values of 100 bytes. Put and get are KV.PUT and KV.GET, as the Python client sends
-them. `--keep` saves the profiles, for callgrind_annotate.
+almost stand still, or timeouts and periodic work would distort the counts. They also run in turns, so every run forms
+the same batches. 16 requests are sent at a time, on different keys that exist, with values of 100 bytes. Put and get
+are KV.PUT and KV.GET, as the Python client sends them. `--keep` saves the profiles, for callgrind_annotate.
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ import json
 import os
 import random
 import re
+import select
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -41,7 +44,7 @@ sys.path.append(str(Path(__file__).parents[1]))
 from tests.releases.installed import RELEASES, ROOT, git
 
 GROWTH_MAX = 1.03
-GUARDED = ("put", "get", "HSET", "conditional put")
+BASELINE = "ec8aa74"
 NODES = ("n1", "n2", "n3")
 DEPTH = 16
 KEYS = 64
@@ -74,6 +77,9 @@ CASES: dict[str, Case] = {
     ),
     "get, conflicts=none": lambda key, _: ("KV.GET", f"none:{key}", *limit()),
 }
+APART = ", 16 connections"
+"""Each request has its own connection. In the other cases, all share one."""
+CASES |= {name + APART: CASES[name] for name in ("put", "get")}
 
 
 def operation() -> tuple[str, int]:
@@ -86,13 +92,15 @@ def limit() -> tuple[str, str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", type=Path, help="a compiled checkout with its .venv (default: the last release)")
+    other = parser.add_mutually_exclusive_group()
+    other.add_argument("--last", action="store_true", help=f"compare with the last release instead of {BASELINE}")
+    other.add_argument("--release", type=Path, help="compare with this compiled checkout, which has its .venv")
     parser.add_argument("--requests", type=int, default=256, help="of each kind")
     parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
     options = parser.parse_args()
     if not shutil.which("valgrind"):
         raise SystemExit("valgrind is missing")
-    checkout = options.release or last_release()
+    checkout = options.release or compiled_release(RELEASES[-1].commit if options.last else BASELINE)
     pythons = {"release": str(checkout.absolute() / ".venv/bin/python"), "here": sys.executable}
     for python in pythons.values():
         check_compiled(python)
@@ -103,15 +111,14 @@ def main() -> int:
     say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
     for name in CASES:
         say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
-    grown = [name for name in GUARDED if here[name] > GROWTH_MAX * release[name]]
+    grown = [name for name in CASES if here[name] > GROWTH_MAX * release[name]]
     if grown:
         say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
     return int(bool(grown))
 
 
-def last_release() -> Path:
-    """A compiled checkout of it, for the same interpreter."""
-    commit = RELEASES[-1].commit
+def compiled_release(commit: str) -> Path:
+    """A compiled checkout of a release, for the same interpreter."""
     folder = ROOT / "build" / "instructions" / commit
     if not (folder / ".compiled").exists():
         say(f"Installing and compiling the release {commit}, which takes a few minutes")
@@ -142,19 +149,19 @@ def measure(python: str, folder: Path, rounds: int) -> dict[str, float]:
         nodes = [stack.enter_context(started(under_callgrind(quorate, folder, name), folder)) for name in NODES]
         for node in nodes:
             wait_ready(node, folder)
-        redis, python = [
-            Client(stack.enter_context(socket.create_connection(("127.0.0.1", port + 1), WAIT_S))) for _ in range(2)
-        ]
+        sockets = [stack.enter_context(connect(port + 1)) for _ in range(2 + DEPTH)]
+        redis, python, apart = Client(sockets[:1]), Client(sockets[1:2]), Client(sockets[2:])
         redis.wait_connected()
         set_clocks(folder, COUNT_RATE)
         time.sleep(2)  # One tick under load would make a node time only some of its requests from then on.
         python.exchange([("KV.CLUSTER", "UNORDERED")])
-        clients = {name: redis if name.isupper() else python for name in CASES}
-        replies = {name: clients[name].run(case, [None] * KEYS, 2) for name, case in CASES.items()}
+        apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
+        clients = {name: redis if name.isupper() else apart if name.endswith(APART) else python for name in CASES}
+        replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in CASES.items()}
         tell(nodes, "instrumentation", "on")
         for number, (name, case) in enumerate(CASES.items(), 1):
             tell(nodes, "zero")
-            clients[name].run(case, replies[name], rounds)
+            clients[name].run(case, replies[name], rounds, nodes)
             tell(nodes, "dump")
             counts[name] = sum(total(folder / f"{node}.profile.{number}") for node in NODES) / (rounds * KEYS)
     return counts
@@ -224,12 +231,35 @@ def total(profile: Path) -> int:
     return int(count)
 
 
-class Client:
-    """Sends the same bytes to both sides."""
+def connect(port: int) -> socket.socket:
+    connection = socket.create_connection(("127.0.0.1", port), WAIT_S)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connection
 
-    def __init__(self, connection: socket.socket) -> None:
-        self._connection = connection
-        self._reader = hiredis.Reader()
+
+def signal_and_wait(node: subprocess.Popen[bytes], number: int, state: str) -> None:
+    """Send a signal, and wait until all threads of the node are in this state (see proc_pid_stat(5))."""
+    node.send_signal(number)
+    deadline = time.monotonic() + WAIT_S
+    threads = Path(f"/proc/{node.pid}/task")
+    while not all(stat.read_text().rpartition(") ")[2].startswith(state) for stat in threads.glob("*/stat")):
+        if node.poll() is not None or time.monotonic() > deadline:
+            raise SystemExit("a node has ended, or stays busy")
+        time.sleep(0.005)
+
+
+def take_turns(nodes: Sequence[subprocess.Popen[bytes]]) -> None:
+    """Let each of the stopped nodes run until it is idle."""
+    for node in nodes:
+        signal_and_wait(node, signal.SIGCONT, "S")
+        signal_and_wait(node, signal.SIGSTOP, "T")
+
+
+class Client:
+    """Sends the same bytes to both sides. With several connections, it sends one request on each."""
+
+    def __init__(self, connections: list[socket.socket]) -> None:
+        self._readers = {connection: hiredis.Reader() for connection in connections}
 
     def wait_connected(self) -> None:
         for _ in range(WAIT_S):
@@ -239,28 +269,41 @@ class Client:
             time.sleep(1)
         raise SystemExit("the nodes did not connect")
 
-    def run(self, case: Case, replies: list[Any], rounds: int) -> list[Any]:
-        """Send the request for each key, `rounds` times. Returns the last replies."""
+    def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[subprocess.Popen[bytes]]) -> list[Any]:
+        """Send the request for each key, `rounds` times, while the nodes run in turns. Returns the last replies."""
+        for node in nodes:
+            signal_and_wait(node, signal.SIGSTOP, "T")
         for _ in range(rounds):
             requests = [case(key, last) for key, last in enumerate(replies)]
-            replies = [reply for at in range(0, KEYS, DEPTH) for reply in self.exchange(requests[at : at + DEPTH])]
+            batches = [requests[at : at + DEPTH] for at in range(0, KEYS, DEPTH)]
+            replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
+        for node in nodes:
+            signal_and_wait(node, signal.SIGCONT, "S")
         return replies
 
-    def exchange(self, requests: list[tuple[Any, ...]]) -> list[Any]:
-        self._connection.sendall(b"".join(map(hiredis.pack_command, requests)))
-        replies: list[Any] = []
-        while len(replies) < len(requests):
-            reply = self._reader.gets()
-            if reply is False:
-                received = self._connection.recv(1 << 16)
-                if not received:
-                    raise SystemExit("the node has closed the connection")
-                self._reader.feed(received)
-            elif isinstance(reply, Exception) or (requests[0][0] == "KV.PUT" and isinstance(reply, list)):
-                raise SystemExit(f"{requests[0][0]} failed: {reply}")
-            else:
-                replies.append(reply)
-        return replies
+    def exchange(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]] = ()) -> list[Any]:
+        """The replies to these requests. The `stopped` nodes get turns until all have come."""
+        replies: dict[socket.socket, list[Any]] = {connection: [] for connection in self._readers}
+        for place, connection in enumerate(replies):
+            connection.sendall(b"".join(map(hiredis.pack_command, requests[place :: len(replies)])))
+        deadline = time.monotonic() + WAIT_S
+        while sum(map(len, replies.values())) < len(requests):
+            if time.monotonic() > deadline:
+                raise SystemExit(f"{requests[0][0]} got no reply")
+            take_turns(stopped)
+            for connection in select.select(list(replies), [], [], 0 if stopped else WAIT_S)[0]:
+                replies[connection] += self._receive(connection, requests[0][0])
+        return [reply for own in replies.values() for reply in own]
+
+    def _receive(self, connection: socket.socket, command: str) -> Iterator[Any]:
+        reader, received = self._readers[connection], connection.recv(1 << 16)
+        if not received:
+            raise SystemExit("the node has closed the connection")
+        reader.feed(received)
+        while (reply := reader.gets()) is not False:
+            if isinstance(reply, Exception) or (command == "KV.PUT" and isinstance(reply, list)):
+                raise SystemExit(f"{command} failed: {reply}")
+            yield reply
 
 
 if __name__ == "__main__":
