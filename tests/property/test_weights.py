@@ -12,6 +12,7 @@ from quorate.core.messages import (
     ForwardReply,
     HintedWrite,
     Message,
+    PartialWrite,
     RegisterAccept,
     RegisterAsk,
     RegisterReply,
@@ -34,6 +35,7 @@ def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblin
     sibling = Sibling(ACTOR_MAX, MOST, MOST, value, TYPE, MOST, MOST, MOST)
     messages: list[Message] = [
         Write(MOST, MOST, MOST, KEY, value, MOST, MOST),
+        PartialWrite(MOST, MOST, MOST, KEY, ((MOST, MOST, value),) * 2 * siblings, MOST, MOST, MOST),
         HintedWrite(MOST, MOST, MOST, MOST, KEY, value, MOST),
         RegisterAsk(MOST, MOST, MOST, KEY, BALLOT, MOST),
         RegisterAccept(MOST, MOST, MOST, KEY, value),

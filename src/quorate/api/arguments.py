@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.core.byte_scans import decimal_in
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
 
@@ -21,8 +22,6 @@ NEGATIVE: Final = "value is out of range, must be positive"
 INTEGER_DIGITS_MAX: Final = 19
 _CURSOR_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
 _MINUS: Final = 0x2D
-_ZERO: Final = 0x30
-_NINE: Final = 0x39
 
 
 def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
@@ -32,12 +31,10 @@ def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN
     """
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0
-    at, number = begin, 0
-    # Digit by digit: compiled, that is several times faster than `isdigit` and `int`.
-    while at < end and at - begin < INTEGER_DIGITS_MAX and _ZERO <= text[at] <= _NINE:
-        number = number * 10 + text[at] - _ZERO
-        at += 1
-    if at == begin or at < end:
+    number = decimal_in(text, begin, end)
+    if end - begin == INTEGER_DIGITS_MAX and text[begin:].isdigit():  # One digit more than `decimal_in` takes.
+        number = int(text[begin:])
+    if number < 0:
         raise _error(wording, f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
     if begin:
         number = -number

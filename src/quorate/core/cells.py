@@ -16,7 +16,7 @@ other stays, and comes to light when that is deleted by its members, until a wri
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -98,7 +98,9 @@ def lone_scores(cells: Cells) -> list[float]:
 
 def amount_in(value: StoredValue) -> int | float | None:
     """The amount of a partial sum; None: `value` was assigned."""
-    if isinstance(value, Sum):
+    if isinstance(value, bytes):
+        return None
+    if type(value) is Sum:  # `isinstance` is slow when the answer is no.
         return value.amount
     return value if isinstance(value, (int, float)) else None
 
@@ -108,9 +110,21 @@ def amounts_in(cells: Sequence[Cell]) -> list[int | float]:
     return [amount for cell in cells if (amount := amount_in(cell.value)) is not None]
 
 
+def index_of_name(cells: Cells, name: bytes) -> int:
+    """Where the first cell with this name is, or would be. Compiled, this is faster than `bisect` with a key."""
+    low, high = 0, len(cells)
+    while low < high:
+        middle = (low + high) >> 1
+        if cells[middle].name < name:
+            low = middle + 1
+        else:
+            high = middle
+    return low
+
+
 def cells_of(cells: Cells, name: bytes) -> Cells:
     """Those that are named so."""
-    at = bisect_left(cells, name, key=_name)
+    at = index_of_name(cells, name)
     end = at
     while end < len(cells) and cells[end].name == name:
         end += 1
@@ -122,7 +136,7 @@ def cells_of_type(cells: Cells, kind: bytes) -> Cells:
     begin = _values_begin(cells)
     if begin < len(cells) and cells[begin].name[:1] == kind == cells[-1].name[:1]:
         return cells[begin:]
-    return cells[bisect_left(cells, kind, key=_name) : bisect_left(cells, _after(kind), key=_name)]
+    return cells[index_of_name(cells, kind) : index_of_name(cells, _after(kind))]
 
 
 def _after(kind: bytes) -> bytes:
@@ -134,8 +148,8 @@ def value_of(cells: Sequence[Cell]) -> CellValue:
 
     There is at least one.
     """
-    kind = cells[0].name[:1]
-    value = cells[0].value
+    first = cells[0]
+    kind, value = first.name[:1], first.value
     if len(cells) == 1 and (value is None or isinstance(value, bytes)):
         return score_in(value) if kind == SORTED_SET else value
     if kind == HYPERLOGLOG:
@@ -194,12 +208,10 @@ def latest_time(cells: Cells) -> int:
 
 def lifetime_cells(cells: Cells) -> Cells:
     """The cells `LATEST` and `EXPIRY`."""
-    at = 0
-    while at < len(cells) and not cells[at].name:
-        at += 1
-    if at == len(cells) or cells[at].name > EXPIRY:
-        return cells[:at]
-    return cells[:at] + cells_of(cells, EXPIRY)
+    for at in range(len(cells)):
+        if name := cells[at].name:
+            return cells[:at] if name > EXPIRY else cells[:at] + cells_of(cells, EXPIRY)
+    return cells
 
 
 def value_cells(cells: Cells) -> Cells:
@@ -263,12 +275,12 @@ def with_counter(siblings: list[Sibling], cells: Cells) -> list[Sibling]:
 def values(cells: Cells) -> list[tuple[bytes, CellValue]]:
     """Each name, without its type, and what it holds, in the order of the names."""
     found: list[tuple[bytes, CellValue]] = []
+    names = [cell.name for cell in cells]
     at, count = 0, len(cells)
     while at < count:
-        cell = cells[at]
-        name, value = cell.name, cell.value
+        name, value = names[at], cells[at].value
         end = at + 1
-        while end < count and cells[end].name == name:
+        while end < count and names[end] == name:
             end += 1
         if end > at + 1 or not isinstance(value, bytes) or name.startswith(SORTED_SET):
             found.append((name[1:], value_of(cells[at:end])))

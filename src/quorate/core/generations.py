@@ -89,12 +89,13 @@ def has_expired(record: Record, now_ms: int) -> bool:
 
 def generation_of(record: Record, now_ms: int) -> Generation:
     """What readers see at `now_ms`."""
-    if not has_names(record.cells):
+    cells = record.cells
+    if not has_names(cells):
         return Generation(live_siblings(record, now_ms), ())
-    heads = lifetime_cells(record.cells)
+    heads = lifetime_cells(cells)
     for cell in heads:
         if isinstance(cell.value, Lifetime):
-            return claimed(live_siblings(record, 0), heads, value_cells(record.cells), now_ms)
+            return claimed(live_siblings(record, 0), heads, value_cells(cells), now_ms)
     return _at_level_1(record, now_ms)
 
 

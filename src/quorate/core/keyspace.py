@@ -26,6 +26,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.core.byte_scans import index_of
 from quorate.core.errors import CallerError
 from quorate.core.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, SLOTS
 
@@ -41,6 +42,9 @@ _DELETE: Final = 0x7F
 BUCKET_SUFFIX_BYTES: Final = 9
 """A zero byte, which no name contains, and the id of a bucket generation."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
+_crc: Final = crc_hqx
+_hash: Final = xxh3_64_intdigest
+"""Names that compiled code need not look up each time."""
 
 
 def stored_bucket(name: bytes, bucket_generation: int) -> bytes:
@@ -68,8 +72,9 @@ def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
 
 def split_name(name: bytes) -> tuple[bytes, bytes]:
     """(bucket, key) of a RESP name. Raises `CallerError` if the key is too long."""
-    bucket, colon, key = name.partition(b":")
-    if not colon or not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX])):
+    colon = index_of(name, _COLON, BUCKET_NAME_BYTES_MAX + 1)
+    bucket, key = name[: max(0, colon)], name[colon + 1 :]
+    if not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX])):
         bucket, key = DEFAULT_BUCKET, name
     if len(key) > KEY_BYTES_MAX:
         check_key(key)
@@ -102,8 +107,8 @@ def slot_of_name(name: bytes) -> int:
         opening = name.find(b"{")
         closing = name.find(b"}", opening + 1)
         if closing > opening + 1:
-            return crc_hqx(name[opening + 1 : closing], 0) & _SLOT_MASK
-    return crc_hqx(name, 0) & _SLOT_MASK
+            return _crc(name[opening + 1 : closing], 0) & _SLOT_MASK
+    return _crc(name, 0) & _SLOT_MASK
 
 
 def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
@@ -159,9 +164,9 @@ def key_hash(stored: bytes) -> int:
     of another key is recognised. The bits above them come from the bucket generation."""
     end = 3 + stored[2] if len(stored) > 2 else 0
     if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
-        return xxh3_64_intdigest(stored[2:]) & _KEY_HASH_MASK or 1
+        return _hash(stored[2:]) & _KEY_HASH_MASK or 1
     _, bucket, key = split_storage_key(stored)
-    plain: int = xxh3_64_intdigest(storage_key(0, bucket_name(bucket), key)[2:]) & _KEY_HASH_MASK or 1
+    plain: int = _hash(storage_key(0, bucket_name(bucket), key)[2:]) & _KEY_HASH_MASK or 1
     return (bucket_generation_of(bucket) & _KEY_HASH_MASK) << 32 | plain
 
 

@@ -3,7 +3,7 @@
 Latencies are judged at the 99.9th percentile (SOSP 2007, §2.2), so they are kept in a histogram and never as a mean.
 Its buckets are log-linear: each power of two of milliseconds is cut into `STEPS` equal parts, so that the end of a
 bucket is at most a quarter above any latency in it, from `LOWEST_MS` to over a minute, with 84 numbers in a plain list.
-Recording is a `frexp` and an addition; that is what the hot path can pay.
+Recording is a few halvings and an addition.
 
 Histograms only grow. What happened lately is the difference to an earlier copy (`RecentLatencies`), taken when somebody
 looks, so that nobody pays while nobody does.
@@ -18,7 +18,6 @@ Measuring in each front end too would cost two more clock readings per request.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import frexp
 from typing import Final
 
 STEPS: Final = 4
@@ -43,6 +42,18 @@ GET_RESULTS: Final = ("ok", "siblings", "not_found", "caller", "unavailable", "o
 PUT_RESULTS: Final = ("ok", "caller", "unavailable", "overloaded", "unknown")
 
 
+def _bucket_of(latency_ms: float) -> int:
+    scaled = latency_ms / LOWEST_MS
+    if scaled < 1.0:
+        return 0
+    first = 0
+    while first < BUCKETS - 1:  # Compiled, this loop is faster than a call of `frexp`.
+        if scaled < 2.0:
+            return first + int((scaled - 1.0) * STEPS)
+        first, scaled = first + STEPS, scaled / 2
+    return first
+
+
 class LatencyHistogram:
     """Latencies in milliseconds, by bucket."""
 
@@ -54,11 +65,7 @@ class LatencyHistogram:
 
     def record(self, latency_ms: float, weight: int = 1) -> None:
         """Count `weight` requests with this latency (≥ 0)."""
-        # A little is added since 0 has no exponent.
-        mantissa, exponent = frexp(latency_ms + 1e-9)
-        # mantissa is in [0.5, 1): its step within the power of two, counted from STEPS to 2·STEPS - 1.
-        index = (exponent - 2 - LOWEST_EXPONENT) * STEPS + int(mantissa * (2 * STEPS))
-        self.counts[0 if index < 0 else index if index < BUCKETS else -1] += weight
+        self.counts[_bucket_of(latency_ms + 1e-9)] += weight
         self.sum_ms += latency_ms * weight
 
     @property

@@ -68,7 +68,7 @@ _decode: Final = msgspec.msgpack.Decoder(Record).decode
 def encode_record(record: Record) -> bytes:
     """The canonical bytes of a record: its clock goes in the order of the actors."""
     clock = record.clock
-    if not in_order(clock):
+    if len(clock) > 1 and not in_order(clock):
         clock = dict(sorted(clock.items()))
         record = Record(clock, record.siblings, record.cells)
     siblings = record.siblings
@@ -107,7 +107,8 @@ def refuse_contradictions(record: Record) -> None:
         if actor <= last or clock.get(actor, 0) < sibling.counter:
             raise msgspec.DecodeError("no record: its siblings do not fit its clock")
         last = actor
-    if record.cells and not _are_in_order(record.cells, clock):
+    cells = record.cells
+    if cells and not _are_in_order(cells, clock):
         raise msgspec.DecodeError("no record: its cells do not fit its clock")
 
 
@@ -115,11 +116,14 @@ def _are_in_order(cells: Cells, clock: VersionVector) -> bool:
     """Nearly all have names of their own, and then their dots need not be compared. Every replica does this with every
     write, so it counts."""
     last_name, last = b"", None
+    last_actor = known = 0
     for cell in cells:
-        name = cell.name
-        if name <= last_name and last is not None and (name < last_name or cell.dot <= last.dot):
+        name, actor = cell.name, cell.actor
+        if last is not None and name <= last_name and (name < last_name or cell.dot <= last.dot):
             return False
-        if clock.get(cell.actor, 0) < cell.counter:
+        if actor != last_actor:
+            last_actor, known = actor, clock.get(actor, 0)
+        if known < cell.counter:
             return False
         last_name, last = name, cell
     return True

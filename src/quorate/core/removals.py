@@ -39,11 +39,16 @@ def is_removal(request: PutRequest) -> bool:
     if not changes:
         return request.delete
     last = changes[-1]
-    if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
+    action = last.action
+    if action == CLEAR or (action == EXCHANGE and last.value is None):
         return True
     if len(changes) == 1 and _sets_expiry(last):
         return True
-    return any(change.action in (REMOVE, REMOVE_SEEN, WITHDRAW) for change in changes)
+    return any(_removes(change.action) for change in changes)
+
+
+def _removes(action: int) -> bool:
+    return action in (REMOVE, REMOVE_SEEN, WITHDRAW)
 
 
 def _sets_expiry(change: Change) -> bool:
@@ -55,7 +60,8 @@ def _expires(request: PutRequest) -> bool:
     changes = request.changes
     if not changes:
         return request.ttl_ms > 0 or request.expiry_ms > 0
-    return changes[0].action in (CLEAR, EXCHANGE) and any(_sets_expiry(change) for change in changes)
+    action = changes[0].action
+    return action in (CLEAR, EXCHANGE) and any(_sets_expiry(change) for change in changes)
 
 
 def needs_replica(

@@ -63,6 +63,7 @@ PURE_MODULES = frozenset(
             "hmac",
             "itertools",
             "math",
+            "mypy_extensions",
             "operator",
             "re",
             "shlex",

@@ -26,6 +26,9 @@ from typing import Final
 
 _RESOLUTION_SECONDS: Final = 0.001
 _CANCELLED_MIN_TO_SWEEP: Final = 64
+_time_ns: Final = time_ns
+_monotonic: Final = monotonic
+"""Names that compiled code need not look up each time."""
 
 
 class SystemClock:
@@ -34,10 +37,10 @@ class SystemClock:
     __slots__ = ()
 
     def wall_ms(self) -> int:
-        return time_ns() // 1_000_000
+        return _time_ns() // 1_000_000
 
     def monotonic_ms(self) -> float:
-        return monotonic() * 1000.0
+        return _monotonic() * 1000.0
 
 
 class SystemRng:

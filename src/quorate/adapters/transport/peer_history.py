@@ -7,28 +7,25 @@ full length, and afterwards in the status, not in ten thousand lines of log.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any
+from typing import Any, Final
 
 from quorate.core.limits import PEER_REFUSALS_REMEMBERED_MAX
 
+_COUNTERS: Final = (
+    "bytes_in",
+    "bytes_out",
+    "connects",
+    "frames_in",
+    "frames_out",
+    "last_refusal",
+    "messages_in",
+    "messages_out",
+    "sends_refused",
+)
+
 
 class PeerCounters:
-    """Totals over all connections with one peer since this node started. Bytes include headers.
-
-    A plain class with slots: setting an attribute of a msgspec struct costs more, and these are set for every frame.
-    """
-
-    __slots__ = (
-        "bytes_in",
-        "bytes_out",
-        "connects",
-        "frames_in",
-        "frames_out",
-        "last_refusal",
-        "messages_in",
-        "messages_out",
-        "sends_refused",
-    )
+    """Totals over all connections with one peer since this node started. Bytes include headers."""
 
     def __init__(self) -> None:
         self.frames_in = 0
@@ -45,7 +42,7 @@ class PeerCounters:
 
     def document(self) -> dict[str, Any]:
         """All of it, by name."""
-        return {name: getattr(self, name) for name in self.__slots__}
+        return {name: getattr(self, name) for name in _COUNTERS}
 
 
 class OnceLog:

@@ -52,7 +52,7 @@ DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]
 
 
 def encoded(result: bytes | Failure) -> bytes:
-    return replies.failure(result) if isinstance(result, Failure) else result
+    return result if isinstance(result, bytes) else replies.failure(result)
 
 
 def handler_of(run: DataCommand) -> Handler:

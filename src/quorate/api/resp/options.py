@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer, integer_option
+from quorate.core.byte_scans import DIGITS_MAX, decimal_in, index_of
 from quorate.core.databases import DATABASES
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
@@ -19,6 +20,7 @@ from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15
+_AT: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
 """(milliseconds, the client's clock when it sent the command, the age of a repeat or else None)"""
@@ -56,6 +58,10 @@ def database_number(text: bytes) -> int:
 def time_limit(text: bytes) -> TimeLimit:
     """The conversion of TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`, where `clock` is any clock of the client's
     that counts milliseconds and is never set, and `attempt` counts from 1."""
+    at = index_of(text, _AT, DIGITS_MAX)
+    limit, clock = decimal_in(text, 0, at), decimal_in(text, at + 1, len(text))
+    if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLOCK_MAX_MS:
+        return limit, clock, None  # The Python client sends this form with every first attempt.
     limit_ms, dated, sent = text.partition(b"@")
     limit = integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
     if not dated:

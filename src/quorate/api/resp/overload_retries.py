@@ -68,7 +68,7 @@ class _Retry:
         """When it was refused first."""
 
     def on_result(self, result: Any) -> None:
-        if isinstance(result, Failure) and result.kind == "overloaded":
+        if type(result) is Failure and result.kind == "overloaded":
             server = self._connection.server
             now_ms = server.clock.monotonic_ms()
             self._since_ms = self._since_ms or now_ms

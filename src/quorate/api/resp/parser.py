@@ -22,7 +22,7 @@ Also rejected: hiredis behind a check of the sizes (finding the sizes is the par
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
@@ -31,6 +31,9 @@ from quorate.core.limits import (
     CONTEXT_TOKEN_BYTES_MAX,
     INLINE_COMMAND_BYTES_MAX,
 )
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 _HEADER_BYTES_MAX: Final = 16
 """A `*` or `$`, as many digits as any size we accept could have, and the line end; with room to spare."""
@@ -239,18 +242,16 @@ class RequestParser:
 
     def _next_arguments(self) -> list[bytes] | None:
         """Read the arguments of a command that has begun."""
-        data, at = self._data, self._at
-        available = len(data)
-        arguments = self._arguments
-        size, total = self._bulk_bytes, self._command_bytes
-        bytes_max = self.bytes_max
+        data, arguments = self._data, self._arguments
+        at: i64 = self._at
+        available: i64 = len(data)
+        size: i64 = self._bulk_bytes
+        total: i64 = self._command_bytes
         for missing in range(self._missing, 0, -1):
             if size < 0:
                 # Digit by digit: compiled, that is several times faster than to search, slice and look up.
-                stop = at + 1
-                last = min(available, at + _HEADER_BYTES_MAX)
-                size = 0
-                while stop < last and _ZERO <= data[stop] <= _NINE:
+                stop, size = at + 1, 0
+                while stop < available and stop - at < _HEADER_BYTES_MAX and _ZERO <= data[stop] <= _NINE:
                     size = size * 10 + data[stop] - _ZERO
                     stop += 1
                 if stop + 1 >= available or data[stop] != _CR or data[stop + 1] != _LF or data[at] != _BULK:
@@ -264,7 +265,7 @@ class RequestParser:
                     size = self._size(data[at:stop])
                 at = stop + 2
                 total += size
-                if total > bytes_max or size > self.value_bytes_max:
+                if total > self.bytes_max or size > self.value_bytes_max:
                     skipped = self._skip(size, total, available - at)
                     if skipped >= 0:
                         at, total, size = at + skipped, total - size, 0
@@ -275,7 +276,7 @@ class RequestParser:
                 return None
             if data[end] != _CR or data[end + 1] != _LF:
                 raise ProtocolError("Protocol error: an argument is longer than it says")
-            arguments.append(data[at:end])
+            arguments.append(data[int(at) : int(end)])  # With `int`, mypyc slices without a slice object.
             at = end + 2
             size = _HEADER_NOT_READ
         self._at = at

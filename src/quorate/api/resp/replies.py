@@ -28,14 +28,21 @@ _NAME_BYTES_SHOWN: Final = 64
 _WHOLE_MAX: Final = 1e17
 _NOT_IN_A_LINE: Final = bytes.maketrans(b"\r\n\0", b"   ")
 _json: Final = msgspec.json.Encoder()
+_BULK_HEADERS: Final = tuple([b"$%d\r\n" % size for size in range(1_024)])
+"""Of short strings. Looking one up is cheaper than formatting it."""
 
 
 def null(resp3: bool) -> bytes:
     return _NULL_RESP3 if resp3 else _NULL_RESP2
 
 
+def bulk_header(body: bytes) -> bytes:
+    size = len(body)
+    return _BULK_HEADERS[size] if size < len(_BULK_HEADERS) else b"$%d\r\n" % size
+
+
 def bulk(body: bytes) -> bytes:
-    return b"$%d\r\n%b\r\n" % (len(body), body)
+    return b"%b%b\r\n" % (bulk_header(body), body)
 
 
 def optional(body: bytes | None, resp3: bool) -> bytes:
@@ -48,7 +55,9 @@ def bulks(bodies: list[bytes]) -> bytes:
 
 def fields(items: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
     """A map of bulk strings."""
-    body = b"".join([b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value) for name, value in items])
+    body = b"".join(
+        [b"%b%b\r\n%b%b\r\n" % (bulk_header(name), name, bulk_header(value), value) for name, value in items]
+    )
     return b"%%%d\r\n%b" % (len(items), body) if resp3 else b"*%d\r\n%b" % (2 * len(items), body)
 
 

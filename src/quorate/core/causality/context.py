@@ -34,6 +34,8 @@ _CHECK_BYTES: Final = 4
 _TO_URL: Final = bytes.maketrans(b"+/", b"-_")
 _FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
 
+_base64: Final = b2a_base64
+_checksum: Final = xxh32_digest
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Context).decode
 
@@ -41,17 +43,22 @@ _ADVICE: Final = "hand back, unchanged, the context of a get or put of this key,
 
 
 def encode_context(context: Context) -> str:
+    """`context_token` as text."""
+    return context_token(context).decode("ascii")
+
+
+def context_token(context: Context) -> bytes:
     """The token of `context`: equal contexts have equal tokens, at most `CONTEXT_TOKEN_BYTES_MAX` long."""
     clock = context.clock
     if not clock and not context.key_hash:
-        return ""
+        return b""
     if len(clock) > CONTEXT_ENTRIES_MAX or not in_order(clock):
         context = _canonical(context)
         clock = context.clock
     fields = _encode((clock, context.time, context.key_hash, context.ended))
     payload = _VERSION + (_with_marks(context, fields) if context.marks else fields)
-    encoded = b2a_base64(payload + xxh32_digest(payload))
-    return encoded.rstrip(b"=\n").translate(_TO_URL).decode("ascii")
+    packed: bytes = payload + _checksum(payload)
+    return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
 
 
 def decode_context(token: str | bytes) -> Context:
@@ -68,7 +75,7 @@ def decode_context(token: str | bytes) -> Context:
     except ValueError:
         raise CallerError(f"malformed context: not base64url without padding; {_ADVICE}") from None
     payload = packed[:-_CHECK_BYTES]
-    if xxh32_digest(payload) != packed[-_CHECK_BYTES:]:
+    if _checksum(payload) != packed[-_CHECK_BYTES:]:
         raise CallerError(f"malformed context: it was cut short or changed; {_ADVICE}")
     if payload[:1] != _VERSION:
         raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")

@@ -162,10 +162,12 @@ def update(
     if record is None:
         clock = dict(seen)
     else:
-        clock = dict(record.clock)
-        for other, counter in seen.items():
-            if clock.get(other, 0) < counter:
-                clock[other] = counter
+        known = record.clock
+        clock = dict(known)
+        if seen is not known:
+            for other, counter in seen.items():
+                if clock.get(other, 0) < counter:
+                    clock[other] = counter
         for sibling in record.siblings:
             if end_of_block(seen.get(sibling.actor, 0)) < sibling.counter:
                 siblings.append(sibling)
@@ -256,11 +258,13 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
     """What someone who reads `record` has seen: a put with this context replaces all of its siblings."""
     if record is None:
         return EMPTY_CONTEXT
-    siblings = record.siblings
-    if len(siblings) == 1 and not record.cells:
+    siblings, cells = record.siblings, record.cells
+    if len(siblings) == 1 and not cells:
         return Context(record.clock, siblings[0].time, key_hash, siblings[0].ended)
-    time = max([latest_time(record.cells), *[sibling.time for sibling in siblings]])
-    return Context(record.clock, time, key_hash, _ended_by(siblings))
+    time = latest_time(cells)
+    for sibling in siblings:
+        time = max(time, sibling.time)
+    return Context(record.clock, time, key_hash, _ended_by(siblings) if siblings else ())
 
 
 def join_contexts(left: Context, right: Context) -> Context:
@@ -271,7 +275,8 @@ def join_contexts(left: Context, right: Context) -> Context:
 
 
 def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
-    return latest_of(tuple([operation for sibling in siblings for operation in sibling.ended]))
+    ended = [operation for sibling in siblings for operation in sibling.ended]
+    return latest_of(tuple(ended)) if ended else ()
 
 
 def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_hash: int) -> Context:
@@ -364,7 +369,7 @@ def _end_together(siblings: list[Sibling]) -> None:
 
 
 def _lives(sibling: Sibling, now_ms: int) -> bool:
-    return sibling.kind != TOMBSTONE and (sibling.expiry_ms == 0 or sibling.expiry_ms > now_ms)
+    return sibling.kind != TOMBSTONE and not 0 < sibling.expiry_ms <= now_ms
 
 
 def representatives(siblings: list[Sibling]) -> list[Sibling]:
@@ -425,8 +430,8 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 
 def has_ended(record: Record, operation: int) -> bool:
     """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
-    for sibling in record.siblings:  # noqa: SIM110 - as in `version_vectors`
-        if operation in sibling.ends and operation != sibling.operation:
+    for sibling in record.siblings:
+        if (operation in sibling.ended or operation in sibling.deleted) and operation != sibling.operation:
             return True
     return False
 

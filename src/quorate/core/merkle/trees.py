@@ -35,6 +35,8 @@ LEAVES_TOTAL: Final = 1 << 18
 LEAVES_MIN: Final = 16
 LEAVES_MAX: Final = 1_024
 FAN_OUT: Final = 16
+_crc32: Final = crc32
+"""A name that compiled code need not look up each time."""
 
 Update = Callable[[bytes, int], None]
 """Called as update(storage key, delta) when a record changes: `delta` = old digest XOR new digest (0: no record)."""
@@ -85,7 +87,7 @@ class Forest:
     def update(self, key: bytes, delta: int) -> None:
         """The record under a storage key has changed; `delta` as for `Update`. Called for every write of a replica."""
         partition = key[0] << 8 | key[1]
-        self._leaves[partition << self._shift | crc32(key) & self._mask] ^= delta
+        self._leaves[partition << self._shift | _crc32(key) & self._mask] ^= delta
         self.roots[partition] ^= delta
 
     def tree(self, partition: int) -> HashTree:

@@ -32,7 +32,7 @@ ASK_ANOTHER: Final = 4
 class GetTally:
     """Answers to one get. `unasked` are replicas held in reserve, nearest first."""
 
-    __slots__ = ("answers", "awaited", "bodies", "decided", "needed", "unasked", "unknowing")
+    __slots__ = ("answers", "awaited", "bodies", "decided", "digests", "needed", "unasked", "unknowing")
 
     def __init__(self, needed: int, asked: list[int], unasked: list[int]) -> None:
         assert needed >= 1
@@ -40,6 +40,8 @@ class GetTally:
         self.awaited = asked
         self.unasked = unasked
         self.answers: dict[int, int] = {}
+        self.digests: list[int] = []
+        """Each digest that was ever given, once. Nearly always there is one, and then no answers need be compared."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
         self.unknowing: list[int] = []
         """Members whose answer proves no absence. Empty in a healthy cluster."""
@@ -52,6 +54,8 @@ class GetTally:
         elif member not in self.answers:
             return WAIT
         self.answers[member] = digest
+        if digest not in self.digests:
+            self.digests.append(digest)
         if body:
             self.bodies[digest] = body
         return self._verdict()
@@ -122,14 +126,20 @@ class GetTally:
                 first.setdefault(digest, member)
         return list(first.values())
 
+    def present_digests(self) -> list[int]:
+        """The digests of the answers that count now, each once."""
+        return self.digests if len(self.digests) == 1 else list(dict.fromkeys(self.answers.values()))
+
     def behind(self, digest: int) -> list[int]:
         """The replicas that answered with something else than the merged record's `digest`."""
+        if len(self.digests) == 1 and digest in self.digests:
+            return []
         return [member for member, answered in self.answers.items() if answered != digest]
 
     def _verdict(self) -> int:
         if self.decided or len(self.answers) < self.needed:
             return WAIT
-        for digest in self.answers.values():
+        for digest in self.present_digests():
             if digest not in self.bodies:
                 return FETCH
         self.decided = True

@@ -28,6 +28,7 @@ from quorate.core.messages import (
     HintedWrite,
     Message,
     PagesPush,
+    PartialWrite,
     Published,
     Read,
     ReadReply,
@@ -47,6 +48,8 @@ MESSAGES_MAX: Final = PEER_OUTPUT_BYTES_MAX // LIGHT_BYTES
 """In one frame: a sender holds no more at a time."""
 CELL_BYTES: Final = 48
 """More than a cell or a change of one takes beside its name and value."""
+_EDIT_BYTES: Final = 24
+"""The most that an edit takes beside its new bytes."""
 LARGE_BODY_BYTES: Final = 256 * KIB
 """The messages of a body from this size on are decoded one after the other."""
 _HAS_BODY: Final[dict[type, bool]] = {
@@ -95,13 +98,15 @@ def weigh(message: Message) -> int:
     if has_body is not None:
         known: Any = message
         return LIGHT_BYTES + len(known.body) if has_body else LIGHT_BYTES
+    if type(message) is PartialWrite:
+        return LIGHT_BYTES + sum([_EDIT_BYTES + len(edit[2]) for edit in message.edits])
+    if type(message) is ForwardPut:
+        request = message.request
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
     if type(message) is PagesPush:
         return LIGHT_BYTES + 20 * len(message.sources) + sum([len(page) + 5 for page in message.pages])
     if type(message) is Published:
         return LIGHT_BYTES + len(message.message)
-    if type(message) is ForwardPut:
-        request = message.request
-        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
     if type(message) is ForwardReply and type(message.result) is GetResult:
         clock, siblings = message.result.context.clock, message.result.siblings
         collection = message.result.collection
@@ -114,7 +119,12 @@ def weigh(message: Message) -> int:
 
 
 def _weigh_cells(cells: Sequence[Change] | Sequence[Cell]) -> int:
-    return sum([CELL_BYTES + len(one.name) + (len(one.value) if isinstance(one.value, bytes) else 0) for one in cells])
+    size_bytes = 0
+    for one in cells:
+        name: bytes = one.name
+        value = one.value
+        size_bytes += CELL_BYTES + len(name) + (len(value) if isinstance(value, bytes) else 0)
+    return size_bytes
 
 
 assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES

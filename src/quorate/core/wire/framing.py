@@ -77,7 +77,8 @@ class FrameReader:
             data += chunk
         at, size = 0, len(data)
         while size - at >= HEADER_BYTES:
-            length, sent_ms = _unpack_header(data, at)
+            header: tuple[int, float] = _unpack_header(data, at)
+            length, sent_ms = header
             if not _TIME_BYTES < length <= self.limit_bytes:
                 raise self._bad_length(length)
             if not 0.0 <= sent_ms <= SENT_MS_MAX:

@@ -47,7 +47,8 @@ def is_claim(request: object) -> bool:
 
 def may_wait(request: PutRequest) -> bool:
     """True if a claim can make `request`, which has changes, wait."""
-    return request.changes[0].action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE) and request.step is None
+    action = request.changes[0].action
+    return action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE) and request.step is None
 
 
 class _Claim:

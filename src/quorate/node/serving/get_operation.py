@@ -184,14 +184,14 @@ class GetOperation(GetTally):
 
     def on_reply(self, member: int, message: ReadReply) -> None:
         """A replica's answer, or its refusal."""
-        status = message.status
-        if status == _OK and not message.body and member in self.fetching:
+        status, body = message.status, message.body
+        if status == _OK and not body and member in self.fetching:
             return  # Its first answer again. As one to the second question, it would make a distant member seem near.
         self.outcomes.answered(member)
-        if message.body and self._awaits_pages(member, message):
+        if body and self._awaits_pages(member, message):
             return
         if status == _OK:
-            verdict = self.on_answer(member, message.digest, message.body)
+            verdict = self.on_answer(member, message.digest, body)
         elif status == _ABSENT:
             verdict = self.on_answer(member, ABSENT_DIGEST, b"")
         elif status == _STALE_RING and not self.answered:
@@ -325,9 +325,10 @@ class GetOperation(GetTally):
         if member == coordinator.ports.number:  # Its copy is being filled, and nobody else is left.
             self._act(self._read_here())
             return
+        remaining_ms = max(1, self.timeout_ms)  # Digests are requested at the start.
         if full:
             self.outcomes.asked_late(member)
-        remaining_ms = max(1, int(self._remaining_ms()))
+            remaining_ms = max(1, int(self._remaining_ms()))
         version = self.version
         placement = self.placement
         message: Read | HintedRead
@@ -451,10 +452,7 @@ class GetOperation(GetTally):
 
     def _merge(self) -> Record | None:
         """The join of all answers; sets `merged` and `digest`."""
-        digests: list[int] = []
-        for digest in self.answers.values():
-            if digest not in digests:
-                digests.append(digest)
+        digests = self.present_digests()
         if len(digests) == 1:
             self.digest = digests[0]
             self.merged = self.bodies[self.digest]

@@ -172,7 +172,7 @@ class PutOperation(PutTally):
         coordinator = self.coordinator
         send = coordinator.ports.transport.send
         message = self._partial() if self.edits else self._whole(self.timeout_ms)
-        planned = list(self.hinted.items()) if self.hinted else ()
+        planned = list(self.hinted.items()) if self.hinted else []
         if self.push is not None:
             for member in self.plan.targets:
                 send(member, self.push)
@@ -198,9 +198,8 @@ class PutOperation(PutTally):
         return Write(self.id, remaining_ms, self.version, self.key, self.body, self.flags, self.previous_digest)
 
     def _partial(self) -> PartialWrite:
-        digest = digest_of(self.key, self.body)
-        request = (self.id, self.timeout_ms, self.version)
-        return PartialWrite(*request, self.key, self.edits, self.flags, self.previous_digest, digest)
+        key, before, after = self.key, self.previous_digest, digest_of(self.key, self.body)
+        return PartialWrite(self.id, self.timeout_ms, self.version, key, self.edits, self.flags, before, after)
 
     def on_committed(self, durable: bool) -> None:
         """The local commit is as durable as the bucket asks."""
@@ -217,7 +216,7 @@ class PutOperation(PutTally):
 
     def _home_of(self, member: int) -> int:
         """Whose copy another member is asked to hold."""
-        return self.hinted.get(member, member)
+        return self.hinted.get(member, member) if self.hinted else member
 
     def _held_by(self, member: int, home: int) -> int:
         """`member` holds the record durably, for `home`. Each home counts once.

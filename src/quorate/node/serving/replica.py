@@ -62,8 +62,8 @@ _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
 _FENCED: Final = int(Status.FENCED)
-fields_of: Final[Callable[[Write | Read], tuple[Any, ...]]] = msgspec.structs.astuple
-"""All fields at once, which costs compiled code as much as one of them; a later version's message may have more."""
+fields_of: Final[Callable[[Write | Read], Any]] = msgspec.structs.astuple
+"""All fields at once, which costs compiled code as much as two of them; a later version's message may have more."""
 
 
 class _ScanBudget:
@@ -104,6 +104,9 @@ class Replica:
         self._send = ports.transport.send
         self._clock = ports.clock
         self._count = ports.count
+        # Bound once, and not for each write.
+        self._on_committed: CommitCallback = self._committed
+        self._on_contested: CommitCallback = self._contested
 
     def _refuses_writes(self) -> bool:
         return bool(self._fence.reason) or not self._view.serves
@@ -113,23 +116,26 @@ class Replica:
 
     def on_partial_write(self, member: int, message: PartialWrite, age_ms: float) -> None:
         """Make the whole record of what has changed, if it builds on the one that is here."""
-        key = message.key
+        key, previous_digest = message.key, message.previous_digest
         try:
             stored = self._storage.records.read(key)
         except StorageError:
             stored = None  # The whole record replaces what is damaged.
-        if stored is not None and stored[0] == message.previous_digest:
+        if stored is not None and stored[0] == previous_digest:
             body = edited(stored[2], message.edits)
             if digest_of(key, body) == message.digest:
-                request = (message.id, message.remaining_ms, message.ring_version)
-                self._write(member, Write(*request, key, body, message.flags, message.previous_digest), age_ms, True)
+                whole = Write(
+                    message.id, message.remaining_ms, message.ring_version, key, body, message.flags, previous_digest
+                )
+                self._write(member, whole, age_ms, True)
                 return
         self._count("partial_writes_refused")
         self._send(member, WriteReply(message.id, Status.WANTS_WHOLE))
 
     def _write(self, member: int, message: Write, age_ms: float, is_record: bool) -> None:
         """`is_record`: its body need not be checked."""
-        number, remaining_ms, ring_version, key, body, flags, previous_digest = fields_of(message)[:7]
+        fields: tuple[int, int, int, bytes, bytes, int, int] = fields_of(message)[:7]
+        number, remaining_ms, ring_version, key, body, flags, previous_digest = fields
         if remaining_ms <= age_ms:
             self._count("expired_requests_dropped")
             return
@@ -149,10 +155,10 @@ class Replica:
         if self._view.has_bucket_generations and self._view.discards(key):
             self._committed((member, number), True)
             return
-        committed: CommitCallback = self._committed
+        committed = self._on_committed
         contested: CommitCallback | None = None
         if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
-            contested = self._contested
+            contested = self._on_contested
             if self._filling.may_lack_writes(key):
                 committed, contested = self._stored_uncertain, self._contested_uncertain
         try:
@@ -272,7 +278,8 @@ class Replica:
             self._send(member, ReadReply(message.id, _OK, digest, body if message.full else b""))
 
     def on_read(self, member: int, message: Read, age_ms: float) -> None:
-        number, remaining_ms, ring_version, key, full = fields_of(message)[:5]
+        fields: tuple[int, int, int, bytes, bool] = fields_of(message)[:5]
+        number, remaining_ms, ring_version, key, full = fields
         if remaining_ms <= age_ms:
             self._count("expired_requests_dropped")
             return

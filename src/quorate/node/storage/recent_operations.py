@@ -84,8 +84,8 @@ class RecentOperations:
     def note_siblings(self, key: bytes, record: Record) -> None:
         """This node stores `record`, which has skipped no write."""
         for sibling in record.siblings:
-            if sibling.operation:
-                self.note(key, sibling.operation, sibling.value, sibling.kind == TOMBSTONE)
+            if operation := sibling.operation:
+                self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
 
     def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
         """This node merges `theirs` into a record with the clock `known`."""

@@ -24,6 +24,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.envelope import digest_of, pack, unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.messages import NO_PREVIOUS
+from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.quorum.second_round import told
@@ -195,7 +196,7 @@ class RecordStore:
         instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
         """
         theirs = None if is_record else record_of_peer(body)
-        if theirs is not None and theirs.cells:
+        if theirs is not None and is_paged(theirs):
             self.pages.require(key, theirs)
         try:
             stored = self.read(key)

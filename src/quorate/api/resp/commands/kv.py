@@ -21,7 +21,6 @@ what the writer has not seen.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -31,9 +30,10 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
 from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
 from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.replies import bulk_header
 from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, writes_stream
+from quorate.core.causality.context import context_token, decode_context
+from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, writes_stream
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import stored_bucket
 from quorate.core.limits import REPLICAS_MAX
@@ -68,7 +68,7 @@ class PendingKvGet(PendingReply):
             self.on_whole(result)
 
     def on_whole(self, result: GetResult | Failure) -> None:
-        self.fill(replies.failure(result) if isinstance(result, Failure) else got(result))
+        self.fill(got(result) if isinstance(result, GetResult) else replies.failure(result))
 
 
 class PendingFirstReleaseGet(PendingKvGet):
@@ -77,17 +77,17 @@ class PendingFirstReleaseGet(PendingKvGet):
             self.fill(replies.failure(result))
             return
         rows = [[sibling.value, sibling.content_type.encode(), sibling.time >> 16] for sibling in siblings_of(result)]
-        self.fill(replies.encode([encode_context(result.context).encode(), rows], False))
+        self.fill(replies.encode([context_token(result.context), rows], False))
 
 
 class PendingKvPut(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
-        if isinstance(result, Failure):
+        if not isinstance(result, PutResult):
             self.fill(replies.failure(result))
         elif result.done or result.before is None:
-            self.fill(replies.bulk(encode_context(result.context).encode("ascii")))
+            self.fill(replies.bulk(context_token(result.context)))
         elif paged_reads.size_in_pages(result.before):
             session, key = session_for(self), (self.request.bucket, self.request.key)
             session.run(paged_reads.with_whole_before(session, key, result), self.on_result)
@@ -97,19 +97,21 @@ class PendingKvPut(PendingReply):
 
 def got(result: GetResult) -> bytes:
     """The reply to KV.GET."""
-    token = encode_context(result.context).encode()
-    siblings = siblings_of(result)
+    token = context_token(result.context)
+    siblings = result.siblings or siblings_of(result)
+    if len(siblings) == 1:
+        return b"*2\r\n%b%b\r\n*1\r\n%b" % (bulk_header(token), token, _sibling(siblings[0]))
     body = b"".join([_sibling(sibling) for sibling in siblings])
-    return b"*2\r\n$%d\r\n%b\r\n*%d\r\n%b" % (len(token), token, len(siblings), body)
+    return b"*2\r\n%b%b\r\n*%d\r\n%b" % (bulk_header(token), token, len(siblings), body)
 
 
 def _sibling(sibling: Sibling) -> bytes:
     value = sibling.value
     content_type = sibling.content_type.encode()
-    return b"*4\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n:%d\r\n:%d\r\n" % (
-        len(value),
+    return b"*4\r\n%b%b\r\n%b%b\r\n:%d\r\n:%d\r\n" % (
+        bulk_header(value),
         value,
-        len(content_type),
+        bulk_header(content_type),
         content_type,
         sibling.time >> 16,
         sibling.expiry_ms,
@@ -180,7 +182,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         )
         if limit[2] is not None:
             request = _as_repeat(connection, request, limit[0], limit[2])
-        if is_typed(request.content_type):
+        if request.content_type and is_typed(request.content_type):
             # A node that does not serve cannot tell, and refuses the put as unavailable.
             serialised = connection.store.bucket_properties(bucket).serialised or not connection.store.serves
             request = typed_put(request, connection.server.clock.wall_ms(), serialised)
@@ -242,12 +244,12 @@ def put(connection: RespConnection, request: PutRequest) -> None:
     connection.store.put(request, pending.on_result)
 
 
-def _condition(connection: RespConnection, bucket: bytes, options: Mapping[bytes, Any]) -> tuple[int, Context | None]:
+def _condition(connection: RespConnection, bucket: bytes, options: dict[bytes, Any]) -> tuple[int, Context | None]:
     """The condition of a write, and the context that it or CTX has given. Raises `CallerError`."""
     text: bytes | None = options.get(b"IF")
     if text is None:
         seen: Context | None = options.get(b"CTX")
-        return condition_of_context(connection.store, bucket, seen), seen
+        return (ALWAYS if seen is None else condition_of_context(connection.store, bucket, seen)), seen
     if b"CTX" in options:
         raise CallerError("give CTX or IF, and not both: IF also says what the write replaces")
     name = text.upper()

@@ -25,7 +25,7 @@ _DIGITS_MAX: Final = 9
 
 class PendingGet(PendingReply):
     def on_result(self, result: GetResult | Failure) -> None:
-        if isinstance(result, Failure):
+        if not isinstance(result, GetResult):
             self.fill(replies.failure(result))
             return
         siblings = result.siblings
@@ -41,7 +41,7 @@ class PendingGet(PendingReply):
 
 class PendingSet(PendingReply):
     def on_result(self, result: PutResult | Failure) -> None:
-        self.fill(replies.failure(result) if isinstance(result, Failure) else replies.OK)
+        self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
 
 
 def get(connection: RespConnection, arguments: list[bytes]) -> None:

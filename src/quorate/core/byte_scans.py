@@ -1,0 +1,41 @@
+"""Reads the short texts in requests byte by byte.
+
+Compiled, these loops are several times faster than calls of `bytes.find`, `bytes.partition` and `int`. `i64` makes a
+variable a machine integer there, and is a plain `int` otherwise.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+DIGITS_MAX: Final = 18
+"""Any number with so many digits fits into a machine integer."""
+_ZERO: Final = 0x30
+
+
+def index_of(text: bytes, byte: i64, limit: i64) -> int:
+    """Where `byte` first occurs among the first `limit` bytes of `text`, or -1."""
+    end: i64 = len(text)
+    at: i64 = 0
+    while at < end and at < limit:
+        if text[at] == byte:
+            return at
+        at += 1
+    return -1
+
+
+def decimal_in(text: bytes, begin: i64, end: i64) -> int:
+    """The number in `text[begin:end]` if that consists of 1 to `DIGITS_MAX` digits, or else -1."""
+    if not 0 < end - begin <= DIGITS_MAX:
+        return -1
+    number: i64 = 0
+    for at in range(begin, end):
+        digit: i64 = text[at]
+        digit -= _ZERO
+        if not 0 <= digit <= 9:
+            return -1
+        number = number * 10 + digit
+    return number
