@@ -6,8 +6,8 @@ Three real nodes (rocksdb) with a short `grace`. Each put writes a new key. Puts
 latency counts from the scheduled time. The other figures are those of node 1. No key is removed in the first six
 minutes, so a run needs about fifteen to show a level. The plot needs matplotlib.
 
-The default rate is a quarter of a short burst on the empty store. The burst pays for no merges, sweeps or removals, and
-on two cores the nodes cannot hold half of it for long.
+The default rate is half of what fills two cores once merges, sweeps and removals run. A short burst on an empty store
+is about eight times as fast, so it says little about the peak.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from removal_probe import MIB, cluster_cpu_s, disk_bytes, report, resident_bytes
 import quorate.aio
 from quorate.core.errors import QuorateError
 
-BURST_WORKERS = 64
 TICK_S = 0.001
 TIMEOUT_MS = 30_000
 """Long, so that a slow put counts in the latency, and not as a failure."""
@@ -59,17 +58,6 @@ class Sessions:
         self.written += 1
         self.latencies_s.append(time.monotonic() - scheduled_s)
 
-    async def burst_per_s(self, seconds: float) -> float:
-        until_s = time.monotonic() + seconds
-
-        async def work() -> None:
-            while (now_s := time.monotonic()) < until_s:
-                await self.put(now_s)
-
-        await asyncio.gather(*(work() for _ in range(BURST_WORKERS)))
-        self.latencies_s.clear()
-        return self.written / seconds
-
     async def offer(self, rate_per_s: float, seconds: float) -> None:
         began_s = time.monotonic()
         running: set[asyncio.Task[None]] = set()
@@ -89,11 +77,11 @@ class Sessions:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=30)
-    parser.add_argument("--rate", type=int, default=0, help="new keys a second; default: a quarter of the burst")
+    parser.add_argument("--rate", type=int, default=2_500, help="new keys a second")
     parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3))
     parser.add_argument("--ttl", type=int, default=10, help="lifetime of a key in seconds")
     parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--window", type=float, default=10, help="seconds between samples, and of the burst")
+    parser.add_argument("--window", type=float, default=10, help="seconds between samples")
     parser.add_argument("--plot", type=Path, help="an SVG or PNG file")
     parser.add_argument("--json", type=Path, help="a file for the samples")
     options = parser.parse_args()
@@ -111,9 +99,8 @@ def main() -> None:
 async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
     async with quorate.aio.connect(nodes.address(), timeout_ms=TIMEOUT_MS) as client:
         sessions = Sessions(client.bucket("sessions"), options)
-        rate_per_s = options.rate or await sessions.burst_per_s(options.window) / 4
-        say(f"offering {rate_per_s:,.0f} new keys a second for {options.minutes:g} minutes")
-        load = asyncio.create_task(sessions.offer(rate_per_s, 60 * options.minutes))
+        say(f"offering {options.rate:,} new keys a second for {options.minutes:g} minutes")
+        load = asyncio.create_task(sessions.offer(options.rate, 60 * options.minutes))
         began_s, samples = time.monotonic(), []
         for window in itertools.count(1):
             await asyncio.wait([load], timeout=began_s + window * options.window - time.monotonic())
