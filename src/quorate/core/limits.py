@@ -344,6 +344,14 @@ EXCHANGE_RECORDS_HELD_MAX_MS: Final = 60_000
 """A peer's records that could not be taken in for so long are dropped: what is older may have been collected since."""
 EXCHANGE_ANSWERS_MAX: Final = 64
 """Questions that a node works on at once; above this it answers that it is overloaded."""
+BLOCK_RECORDS_MAX: Final = 256
+BLOCK_BYTES_MAX: Final = 256 * KIB
+"""A block of a transfer ends at one of these. Storing it takes one or two milliseconds."""
+BLOCKS_WAITING_MAX: Final = 64
+"""Blocks of restores that a replica works on at a time."""
+TRANSFER_PERCENT_DEFAULT: Final = 40
+TRANSFER_PERCENT_MIN: Final = 5
+"""With less, blocks could wait for longer than their senders do."""
 SCAN_CHUNK_RECORDS: Final = 64
 SCAN_CHUNK_BYTES: Final = 2 * MIB
 """What a background scan reads in one turn of the loop, whichever comes first."""
@@ -359,7 +367,7 @@ BACKUP_DRAIN_MS_MAX: Final = 1_000
 """How long a backup waits for the commits in flight."""
 BACKUP_PAUSE_LEASE_MS: Final = 5_000
 """Transactions go on if `quorate backup` has not renewed their pause for this long."""
-RESTORE_BATCH_RECORDS_MAX: Final = 256
+RESTORE_BATCH_RECORDS_MAX: Final = BLOCK_RECORDS_MAX
 RESTORE_BATCH_BYTES_MAX: Final = MIB
 """Of the records that are restored by one command; one that is larger goes alone."""
 RESTORE_BATCHES_MAX: Final = 16

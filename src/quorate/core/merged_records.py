@@ -38,7 +38,7 @@ def merged_records(
     for key, body in heapq.merge(*streams):
         if key != last_key:
             if bodies:
-                yield last_key, join(last_key, bodies)
+                yield last_key, bodies[0] if len(bodies) == 1 else join(last_key, bodies)
             last_key, bodies = key, [body]
         elif body != bodies[-1]:  # Equal bodies follow each other: pairs are in the order of keys, then bodies.
             bodies.append(body)

@@ -24,9 +24,9 @@ from quorate.core.indexes.declarations import INDEXES_MAX
 from quorate.core.indexes.feeds import FeedEntry, Position
 from quorate.core.indexes.queries import Entry, Place, Span
 from quorate.core.limits import (
+    BLOCK_RECORDS_MAX,
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
-    EXCHANGE_RECORDS_MAX,
     HOLDS_ENTRIES_MAX,
     LIST_PAGE_KEYS_MAX,
     MEMBERS_MAX,
@@ -351,6 +351,10 @@ class LeafKeys(_Request, frozen=True, tag=22):
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
 
 
+class FillKeys(LeafKeys, frozen=True, tag=170):
+    """A `LeafKeys` for a partition that the sender is filling. Empty `leaves` mean all. From feature level 3."""
+
+
 class LeafKeysReply(_Reply, frozen=True, tag=23):
     """The answer to `LeafKeys`: `records`, as (storage key, body), that the asker lacks or holds otherwise; `wanted`,
     keys whose records the answering node lacks or holds otherwise.
@@ -358,9 +362,23 @@ class LeafKeysReply(_Reply, frozen=True, tag=23):
     `covered` is how far the answer goes: the storage key up to which everything asked about was looked at (empty: all).
     """
 
-    records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=EXCHANGE_RECORDS_MAX)]
+    records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BLOCK_RECORDS_MAX)]
+    """At most `EXCHANGE_RECORDS_MAX`, unless the question was a `FillKeys`."""
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
     covered: Bound
+
+
+class WriteBlock(_Request, frozen=True, tag=171):
+    """Merge each record in `body`, an encoded list of (storage key, record). From feature level 3."""
+
+    body: Body
+
+
+class BlockReply(_Reply, frozen=True, tag=172):
+    """OK if all records are stored."""
+
+    not_new: Annotated[list[Small], Meta(max_length=BLOCK_RECORDS_MAX)] = []
+    """The places of the records whose keys existed."""
 
 
 class CollectAsk(_Request, frozen=True, tag=24):
@@ -740,7 +758,10 @@ Message = (
     | TreeSums
     | TreeSumsReply
     | LeafKeys
+    | FillKeys
     | LeafKeysReply
+    | WriteBlock
+    | BlockReply
     | CollectAsk
     | Collect
     | CollectReply

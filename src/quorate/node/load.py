@@ -15,6 +15,7 @@ from quorate.core.store import Failure
 from quorate.core.traffic import Traffic
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
+from quorate.node.transfers import Transfers
 
 HEDGE_FRACTION: Final = 0.05
 RETRY_FRACTION: Final = 0.05
@@ -45,6 +46,7 @@ class Load:
         "requests_made",
         "retries",
         "traffic",
+        "transfers",
     )
 
     def __init__(self, ports: Ports, peers: Peers) -> None:
@@ -61,6 +63,7 @@ class Load:
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
         self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)
         self.background = BackgroundAdmission(now_ms)
+        self.transfers = Transfers(ports)
         self.hedges = TokenBudget(HEDGE_FRACTION, 50.0)
         self.retries = TokenBudget(RETRY_FRACTION, 100.0)
         self.read_latency = LatencyQuantile(10.0)
@@ -96,6 +99,7 @@ class Load:
     def tick(self) -> None:
         """Choose how many requests are observed until the next tick."""
         busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
+        self.transfers.share.has_clients = self.requests_made > self._made_before
         self._made_before = self.requests_made
         self.observed_every = OBSERVED_UNDER_LOAD if busy else 1
 

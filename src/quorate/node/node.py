@@ -28,6 +28,7 @@ from quorate.core.ring.transition import StagedRing
 from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest
 from quorate.node.fence import Cause, Fence
 from quorate.node.healing.anti_entropy import AntiEntropy
+from quorate.node.healing.block_writes import BlockWrites
 from quorate.node.healing.dropped_buckets import DroppedBuckets
 from quorate.node.healing.exchange_responder import ExchangeResponder
 from quorate.node.healing.filling import Filling
@@ -178,10 +179,13 @@ class Node:
         self.incarnations.stop()
         self.storage.trees.save()
 
-    def set_limits(self, value_bytes_max: int, clock_skew_max_ms: int) -> None:
+    def set_limits(self, value_bytes_max: int, clock_skew_max_ms: int, transfer_percent: int) -> None:
         """An operator has changed them."""
         self.ports.options = replace(
-            self.ports.options, value_bytes_max=value_bytes_max, clock_skew_max_ms=clock_skew_max_ms
+            self.ports.options,
+            value_bytes_max=value_bytes_max,
+            clock_skew_max_ms=clock_skew_max_ms,
+            transfer_percent=transfer_percent,
         )
         self.storage.hybrid_clock.skew_max_ms = clock_skew_max_ms
 
@@ -400,7 +404,8 @@ class Node:
         self.anti_entropy = AntiEntropy(ports, fence, view, peers, load, storage, filling, plan_filling, delivers_to)
         self.exchanges = ExchangeResponder(ports, fence, view, load, rings, storage, filling, plan_filling, delivers_to)
         self._repair = Repair(ports, fence, view, peers, storage, self.anti_entropy)
-        restoring = Restoring(ports, fence, view, peers, load, storage, self.coordinator)
+        blocks = BlockWrites(ports, fence, view, peers, load, rings, storage, filling)
+        restoring = Restoring(ports, fence, view, peers, load, storage, self.coordinator, blocks)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
         self.collector = TombstoneCollector(ports, fence, view, peers, load, storage, ring_service.has_guests)
@@ -482,6 +487,7 @@ class Node:
             messages.TreeRoots: exchanges.on_tree_roots,
             messages.TreeSums: exchanges.on_tree_sums,
             messages.LeafKeys: exchanges.on_leaf_keys,
+            messages.FillKeys: exchanges.on_leaf_keys,
             messages.TreeRootsReply: on_reply,
             messages.TreeSumsReply: on_reply,
             messages.LeafKeysReply: on_reply,

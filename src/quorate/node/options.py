@@ -30,6 +30,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """How long tombstones and expired values are kept at least."""
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS
     """How often this node compares with a peer when nothing differs; 0: only when it is told to (`quorate repair`)."""
+    transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
+    """The share of its time that a node with clients gives to transfers."""
     sweep_interval_ms: int = 0
     """How often all that is stored is looked at for damage and for what may be collected; 0: eight times in `grace`."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS

@@ -28,6 +28,8 @@ from quorate.core.limits import (
     MEMBER_WEIGHT_MAX,
     MEMBERS_MAX,
     SLOTS,
+    TRANSFER_PERCENT_DEFAULT,
+    TRANSFER_PERCENT_MIN,
     VALUE_BYTES_CEILING,
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
@@ -132,6 +134,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Largest value that the node accepts, in bytes."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
     """Difference between clocks that the node tolerates, in milliseconds."""
+    transfer_percent: int = TRANSFER_PERCENT_DEFAULT
+    """Share of its time that a node with clients gives to joins, refills and restores, from 5 to 100. A node without
+    clients gives all of it."""
     cache_bytes_max: int = 0
     """Limit of the caches, in bytes. With several workers, the limit of each. Default: 1/24 of the memory, from 96 to
     768 MiB."""
@@ -280,6 +285,10 @@ def check_configuration(configuration: NodeConfiguration) -> None:
         )
     if configuration.clock_skew_max_ms < 1:
         raise StartupError(f"clock_skew_max_ms must be at least 1; got {configuration.clock_skew_max_ms}")
+    if not TRANSFER_PERCENT_MIN <= configuration.transfer_percent <= 100:
+        raise StartupError(
+            f"transfer_percent must be from {TRANSFER_PERCENT_MIN} to 100; got {configuration.transfer_percent}"
+        )
     if configuration.cache_bytes_max and configuration.cache_bytes_max < CACHE_BYTES_MIN:
         raise StartupError(
             f"cache_bytes_max must be at least {CACHE_BYTES_MIN}, or 0 for a share of the machine's memory; "

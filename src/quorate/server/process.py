@@ -339,7 +339,9 @@ class NodeProcess:
         """Have the running parts follow changes of the configuration."""
 
         def apply(configuration: NodeConfiguration) -> None:
-            node.set_limits(configuration.value_bytes_max, configuration.clock_skew_max_ms)
+            node.set_limits(
+                configuration.value_bytes_max, configuration.clock_skew_max_ms, configuration.transfer_percent
+            )
             resp.set_value_bytes_max(configuration.value_bytes_max)
             http.value_bytes_max = configuration.value_bytes_max
             http.guard.set_names(configuration.http_hosts)
@@ -364,6 +366,7 @@ class NodeProcess:
         options = NodeOptions(
             value_bytes_max=self._configuration.value_bytes_max,
             clock_skew_max_ms=self._configuration.clock_skew_max_ms,
+            transfer_percent=self._configuration.transfer_percent,
             grace_ms=self._standing.cluster.grace_s * 1000,
             record_cache_bytes=self._cache_bytes.records,
         )

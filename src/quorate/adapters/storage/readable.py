@@ -38,6 +38,14 @@ def readable_pairs(
     snapshot: Snapshot, space: Space, start: bytes, end: bytes, on_gap: Callable[[Gap], None]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Readable pairs with start ≤ key < end, in key order. Raises `StorageError` for failures other than damage."""
+    last = None
+    for pair in snapshot.pairs_from(space, start):
+        if pair[0] >= end:
+            return
+        last = pair
+        yield pair
+    if last is not None:  # Only a scan tells whether that was the end, or a failed read.
+        start = last[0] + b"\0"
     while start < end:
         key = None
         try:

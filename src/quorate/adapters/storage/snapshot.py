@@ -85,6 +85,11 @@ class Snapshot:
         """Pairs with start ≤ key < end, in key order. Raises `StorageError`."""
         return RocksDbScan(self._families[space], self._directory, start, end)
 
+    def pairs_from(self, space: Space, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Pairs from `start` on. Faster than `scan`, but a failed read looks like the end of the data."""
+        pairs: Iterator[tuple[bytes, bytes]] = self._families[space].items(from_key=start)  # type: ignore[assignment]
+        return pairs
+
     def get(self, space: Space, key: bytes) -> bytes | None:
         """Raises `StorageError`."""
         try:

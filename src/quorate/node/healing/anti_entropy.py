@@ -265,6 +265,7 @@ class AntiEntropy:
             on_compared=on_compared,
             bucket=bucket,
             wanted=wanted,
+            planned=lambda n, partition: (n, partition) in self._plan_filling.waiting,
         )
 
     def _jittered(self, delay_ms: float) -> float:

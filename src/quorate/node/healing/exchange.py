@@ -9,7 +9,10 @@
 Records move whole and are merged as any replicated write is: an exchange mints no versions, so it brings back nothing
 that was overwritten. Limits on what clients may store do not apply.
 
-Invariants: one question is on the way at a time (`FAR_LANES` to another region), and at most
+A partition that is being filled takes the same steps as a *transfer*, from feature level 3: the answers are larger
+blocks, and both sides work at the pace of `node.transfers`.
+
+Invariants: one question is on the way for each lane, and at most
 `EXCHANGE_WRITES_IN_FLIGHT_MAX` writes; nothing assumes that a partition fits in memory or into one turn of the loop;
 whatever goes wrong ends the partition or the exchange, is counted, and is tried again in a later exchange. One bad
 record holds up no other, and neither does a bug that one partition brings out: the error is raised when
@@ -22,11 +25,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from quorate.core.errors import DamagedRecord, PeerError, StorageError
+from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.keyspace import split_storage_key
 from quorate.core.limits import (
     EXCHANGE_BYTES_MAX,
@@ -39,6 +43,7 @@ from quorate.core.limits import (
 from quorate.core.merkle.reconcile import Entry, bounds_of_bucket
 from quorate.core.merkle.trees import HashTree, children, widths
 from quorate.core.messages import (
+    FillKeys,
     LeafKeys,
     LeafKeysReply,
     Message,
@@ -59,6 +64,7 @@ from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answer, pause, run, together
 from quorate.node.ports import Ports
+from quorate.node.storage.blocks import BlockMerge
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
@@ -68,6 +74,9 @@ SETTLE_MS: Final = 1_000.0
 """Longer than a write is usually on its way."""
 FAR_LANES: Final = 32
 """Partitions of a peer in another region that are looked into at a time: each question takes a long round trip."""
+FILL_LANES: Final = 4
+"""Partitions that are filled at a time, so that one side reads while the other writes."""
+LISTED_KEYS_MIN: Final = 16
 FAR_LOOKS: Final = 4
 """Looks at the roots, after the first, where writes are on their way for longer: to another region."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
@@ -125,13 +134,15 @@ class ExchangeFigures:
 class PartitionFigures:
     """One partition of one n in an exchange."""
 
-    __slots__ = ("immovable", "left_out", "n", "partition", "received", "sent", "whole")
+    __slots__ = ("fills", "immovable", "left_out", "n", "partition", "received", "sent", "whole")
 
     def __init__(self, n: int, partition: int, whole: bool) -> None:
         self.n = n
         self.partition = partition
         self.whole = whole
         """Is the peer's copy whole? If not, it is being filled itself."""
+        self.fills = False
+        """Is this a transfer?"""
         self.received = 0
         self.sent = 0
         self.left_out = 0
@@ -164,9 +175,10 @@ class Exchange:
         on_compared: Callable[[int, PartitionFigures], None],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
+        planned: Callable[[int, int], bool] = lambda n, partition: False,
     ) -> None:
         """`on_compared(peer, figures)` is called for each partition that was found equal or made so. `wanted`: compare
-        nothing but these (scheme, partition)."""
+        nothing but these (scheme, partition). `planned(scheme, partition)`: a plan waits until it is filled."""
         self._ports = ports
         self._fence = fence
         self._view = view
@@ -177,6 +189,7 @@ class Exchange:
         self._peer = peer
         self._bucket = bucket
         self._wanted = wanted
+        self._planned = planned
         self._on_compared = on_compared
         self.ring_version = view.version
         self._leaf_count = storage.trees.leaf_count
@@ -214,6 +227,7 @@ class Exchange:
     async def _compare(self, partitions: list[int], n: int) -> None:
         suspects = await self._differing(n, partitions)
         far = not self._view.is_near(self._peer)
+        fills = any(self._fills(n, partition) for partition in suspects)
         for _ in range(FAR_LOOKS if far else 1):
             if suspects:
                 await pause(self._ports, SETTLE_MS)
@@ -223,10 +237,20 @@ class Exchange:
             first = self._ports.rng.below(len(suspects))
             suspects = suspects[first:] + suspects[:first]
         errors: list[Exception] = []
-        lanes = [self._lane(n, suspects, errors) for _ in range(FAR_LANES if far else 1)]
+        lanes = [self._lane(n, suspects, errors) for _ in range(FAR_LANES if far else FILL_LANES if fills else 1)]
         await together(Wait(partial(run, lane)) for lane in lanes)
         if errors:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
+
+    def _fills(self, n: int, partition: int) -> bool:
+        return self._view.level >= 3 and (partition in self._filling.partitions or self._planned(n, partition))
+
+    def _is_nearly_empty(self, n: int, partition: int) -> bool:
+        """True if it is being filled, and has so few records that listing them all is the cheapest comparison."""
+        trees = self._storage.trees
+        if not (self._fills(n, partition) and trees.ready(partition, n)):
+            return False
+        return 2 * trees.tree(partition, n).leaves.count(0) > self._leaf_count
 
     async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
         """Look into one of `suspects` after the other, until there are none left, or the exchange cannot go on."""
@@ -273,14 +297,20 @@ class Exchange:
     # --- one partition ---
 
     async def _look_into(self, found: PartitionFigures) -> None:
-        tree = self._tree(found)
-        # Of nothing, everything differs: no need to go down.
-        leaves = list(range(self._leaf_count)) if tree.root == 0 else await self._differing_leaves(found)
+        found.fills = self._fills(found.n, found.partition)
+        leaves: list[int] = []
+        every_leaf = self._is_nearly_empty(found.n, found.partition)
+        if not every_leaf:
+            is_empty = self._tree(found).root == 0
+            leaves = list(range(self._leaf_count)) if is_empty else await self._differing_leaves(found)
         after, limit = b"", b""
         if self._bucket:
             after, limit = bounds_of_bucket(found.partition, self._view.bucket_generations.live(self._bucket))
-        while leaves:
-            after = await self._reconcile(found, leaves, after, limit)
+        keys_max = EXCHANGE_KEYS_MAX
+        while leaves or every_leaf:
+            after, used = await self._reconcile(found, leaves, after, limit, keys_max)
+            if found.fills:  # Keys beyond the end of the answer were listed in vain.
+                keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break
         if found.left_out:
@@ -305,23 +335,19 @@ class Exchange:
             above, nodes = width, [number for number in asked if number in differing]
         return nodes
 
-    async def _reconcile(self, found: PartitionFigures, leaves: list[int], after: bytes, limit: bytes) -> bytes:
-        """One question and what follows from it; returns how far it went (`limit`: to the end)."""
+    async def _reconcile(
+        self, found: PartitionFigures, leaves: list[int], after: bytes, limit: bytes, keys_max: int
+    ) -> tuple[bytes, int]:
+        """One question and what follows from it: (how far it went, how many listed keys it covered)."""
         entries: list[Entry] = []
 
         def see(key: bytes, digest: int, body: bytes) -> bool:
             entries.append((key, digest))
-            return len(entries) < EXCHANGE_KEYS_MAX
+            return len(entries) < keys_max
 
+        scan = LeafScan(self._ports, self._load, self._storage, found.n, found.partition, leaves, found.fills)
         try:
-            upto = await LeafScan(
-                self._ports,
-                self._load,
-                self._storage,
-                found.n,
-                found.partition,
-                leaves,
-            ).go_through(after, limit, see)
+            upto = await scan.go_through(after, limit, see)
         except StorageError as error:
             raise _ExchangeGivenUp(f"this node's disk: {error}") from error
         reply = await self._ask(_keys_question(self.ring_version, found, leaves, after, upto, entries), LeafKeysReply)
@@ -329,45 +355,44 @@ class Exchange:
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
             raise _ExchangeGivenUp("the peer answered beyond what it was asked")
         self.figures.payload_bytes += sum(len(key) + _NUMBER_BYTES for key, _ in entries) + 2 * len(leaves)
-        self.figures.payload_bytes += sum(len(key) + len(body) for key, body in reply.records)
-        self.figures.payload_bytes += sum(map(len, reply.wanted))
+        size_bytes = sum(map(len, chain.from_iterable(reply.records)))
+        self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
+        if found.fills:
+            self._load.transfers.count_bytes(size_bytes)
         await self._take(found, reply.records)
-        await self._give(found, reply.wanted, dict(entries), dict(reply.records))
-        return reply.covered or upto
+        if reply.wanted:
+            await self._give(found, reply.wanted, dict(entries), dict(reply.records))
+        return reply.covered or upto, sum(not reply.covered or key <= reply.covered for key, _ in entries)
 
     async def _take(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
-        """Merge what the peer holds."""
+        """Merge what the peer holds, and wait until it is as durable as its buckets demand."""
         came_ms = self._ports.clock.monotonic_ms()
-        for key, body in records:
+
+        async def step() -> None:
+            if found.fills:
+                await self._load.transfers.step()
+            else:
+                await admission(self._ports, self._load.background, -(-len(block) // EXCHANGE_RECORDS_PER_OPERATION))
+            if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
+                raise _PartitionGivenUp("the peer's records could not be taken in for too long")
+            self._check_still_on()
+
+        prefix = found.partition.to_bytes(2, "big")
+        block = [record for record in records if record[0].startswith(prefix)]
+        if len(block) < len(records):
+            log.error("a peer sent records of another partition than %d, which was compared", found.partition)
+        for key, body in block:
             if may_be_paged(body):  # If this fails, so does the merge.
                 await self._storage.pages.fetched(self._peer, key, body)
-        await admission(self._ports, self._load.background, -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION))
-        if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
-            raise _PartitionGivenUp("the peer's records could not be taken in for too long")
-        self._check_still_on()
-        taken = await together([self._merged(found, key, body) for key, body in records])
-        found.received += sum(taken)
-        found.left_out += len(taken) - sum(taken)
-        self.figures.received += sum(taken)
-
-    def _merged(self, found: PartitionFigures, key: bytes, body: bytes) -> Wait[bool]:
-        """Merge one record, and wait until it is as durable as its bucket wants."""
-
-        def start(resume: Callable[[bool], None]) -> None:
-            if not key.startswith(found.partition.to_bytes(2, "big")):
-                log.error("a peer sent a record of another partition than was compared (key %r)", key)
-                resume(False)
-                return
-            view = self._view.bucket(split_storage_key(key)[1])
-            try:
-                self._storage.merge(key, body, view, lambda argument, durable: resume(durable), None)
-            except (PeerError, StorageError) as error:
-                found.immovable += isinstance(error, PeerError)
-                self._ports.count("records_not_repaired")
-                log.error("a record of a peer could not be merged (key %r): %s", key, error)
-                resume(False)
-
-        return Wait(start)
+        merge = BlockMerge(self._view, self._storage, block)
+        if block:
+            await merge.run(step)
+        if merge.stored < len(block):
+            self._ports.count("records_not_repaired", len(block) - merge.stored)
+        found.received += merge.stored
+        found.left_out += len(records) - merge.stored
+        found.immovable += merge.unreadable
+        self.figures.received += merge.stored
 
     async def _give(
         self, found: PartitionFigures, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
@@ -479,10 +504,8 @@ def _sums_question(
 def _keys_question(
     ring_version: int, found: PartitionFigures, leaves: list[int], after: bytes, upto: bytes, entries: list[Entry]
 ) -> Callable[[int], Message]:
-    n, partition = found.n, found.partition
-    return lambda number: LeafKeys(
-        number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, leaves, after, upto, entries
-    )
+    n, partition, kind = found.n, found.partition, FillKeys if found.fills else LeafKeys
+    return lambda number: kind(number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, leaves, after, upto, entries)
 
 
 def _packed(sums: Sequence[int]) -> bytes:

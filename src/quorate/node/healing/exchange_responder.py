@@ -15,6 +15,8 @@ from collections.abc import Callable
 
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.limits import (
+    BLOCK_BYTES_MAX,
+    BLOCK_RECORDS_MAX,
     EXCHANGE_ANSWERS_MAX,
     EXCHANGE_BYTES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -25,6 +27,7 @@ from quorate.core.limits import (
 from quorate.core.merkle.reconcile import Comparison, check_listing
 from quorate.core.merkle.trees import widths
 from quorate.core.messages import (
+    FillKeys,
     LeafKeys,
     LeafKeysReply,
     Status,
@@ -33,6 +36,7 @@ from quorate.core.messages import (
     TreeSums,
     TreeSumsReply,
 )
+from quorate.core.pages.layout import may_be_paged
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.healing.leaf_scan import LeafScan
@@ -50,7 +54,7 @@ _Question = TreeRoots | TreeSums | LeafKeys
 
 
 class ExchangeResponder:
-    """Handlers of TreeRoots, TreeSums and LeafKeys."""
+    """Handlers of TreeRoots, TreeSums, LeafKeys and FillKeys."""
 
     def __init__(
         self,
@@ -151,6 +155,9 @@ class ExchangeResponder:
         comparison = Comparison(message.entries)
         records: list[tuple[bytes, bytes]] = []
         size_bytes = 0
+        fills = isinstance(message, FillKeys)
+        bytes_max = BLOCK_BYTES_MAX if fills else EXCHANGE_BYTES_MAX
+        count_max = BLOCK_RECORDS_MAX if fills else EXCHANGE_RECORDS_MAX
 
         def see(key: bytes, digest: int, body: bytes) -> bool:
             nonlocal size_bytes
@@ -161,15 +168,19 @@ class ExchangeResponder:
                     return True
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
-            return size_bytes < EXCHANGE_BYTES_MAX and len(records) < EXCHANGE_RECORDS_MAX
+                if len(records) >= EXCHANGE_RECORDS_MAX and may_be_paged(body):
+                    return False  # The asker has only a limited time to fetch the pages of an answer.
+            return size_bytes < bytes_max and len(records) < count_max
 
-        scan = LeafScan(self._ports, self._load, self._storage, message.n, message.partition, message.leaves)
+        scan = LeafScan(self._ports, self._load, self._storage, message.n, message.partition, message.leaves, fills)
         try:
             covered = await scan.go_through(message.after, message.upto, see)
-            # The asker may be new, and not know yet what its clients are used to.
-            await admission(self._ports, self._load.background, -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION))
         except StorageError:
             return LeafKeysReply(message.id, Status.FENCED, [], [], b"")
+        if fills:
+            self._load.transfers.count_bytes(size_bytes)
+        else:
+            await admission(self._ports, self._load.background, -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION))
         if covered == message.upto:
             covered = b""
         return LeafKeysReply(message.id, Status.OK, records, comparison.wanted(covered), covered)

@@ -1,8 +1,8 @@
-"""Going through what this node stores of some leaves of a hash tree: both sides of an exchange do it.
+"""Goes through the records in some leaves of a hash tree. Both sides of an exchange do this.
 
-A leaf is a set of keys all over its partition, so the partition is scanned, chunk by chunk, with turns of the loop
-between and as fast as background work is admitted. Records in other leaves are passed over unread. The others are
-checked against their checksums; a damaged one is reported and counts as not there, so that the peer sends it.
+A leaf's keys are spread over its partition, so the partition is scanned, one chunk in each turn of the event loop. The
+records in the wanted leaves are checked against their checksums. A damaged one is reported and counts as absent, so
+that the peer sends it.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import is_storage_key
 from quorate.core.limits import (
+    BLOCK_RECORDS_MAX,
     EXCHANGE_SCANNED_RECORDS_MAX,
     SCAN_CHUNK_BYTES,
     SCAN_CHUNK_RECORDS,
@@ -33,21 +34,19 @@ See = Callable[[bytes, int, bytes], bool]
 class LeafScan:
     """Some leaves of the tree of one partition and one n. Leaf numbers are within the tree."""
 
-    __slots__ = ("_leaf_count", "_leaves", "_load", "_n", "_partition", "_partitions", "_ports", "_storage")
+    __slots__ = ("_fills", "_leaves", "_load", "_n", "_partition", "_ports", "_storage")
 
     def __init__(
-        self, ports: Ports, load: Load, storage: Storage, n: int, partition: int, leaves: Sequence[int]
+        self, ports: Ports, load: Load, storage: Storage, n: int, partition: int, leaves: Sequence[int], fills: bool
     ) -> None:
+        """`fills`: the scan is part of a transfer, and not of other background work. Empty `leaves` then mean all."""
         self._ports = ports
         self._load = load
         self._storage = storage
         self._n = n
         self._partition = partition
-        self._leaf_count = storage.trees.leaf_count
-        self._partitions = storage.trees.partitions
-        self._leaves = bytearray(self._leaf_count)
-        for leaf in leaves:
-            self._leaves[leaf] = 1
+        self._fills = fills
+        self._leaves = frozenset(leaves) if leaves or not fills else None
 
     async def go_through(self, after: bytes, upto: bytes, see: See) -> bytes:
         """Show `see` the records above `after`, up to `upto` (empty: to the partition's end), in key order.
@@ -57,42 +56,51 @@ class LeafScan:
         """
         looked_at = 0
         while looked_at < EXCHANGE_SCANNED_RECORDS_MAX:
+            if self._fills:
+                await self._load.transfers.step()
             count, last, more = self._chunk(after, upto, see)
-            await admission(self._ports, self._load.background, 1 + count // SCAN_RECORDS_PER_OPERATION)
+            if not self._fills:
+                await admission(self._ports, self._load.background, 1 + count // SCAN_RECORDS_PER_OPERATION)
             if not last:
                 return upto
             looked_at += count
             after = last
             if not more:
                 break
-            await pause(self._ports, 0)
+            if not self._fills:
+                await pause(self._ports, 0)
         return after
 
     def _chunk(self, after: bytes, upto: bytes, see: See) -> tuple[int, bytes, bool]:
         """(records looked at, the last of them or empty if that was the end of the range, is there room for more?)"""
         start, end = range_of_partition(self._partition)
         self._storage.commits.flush()
+        leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
+        count_max = BLOCK_RECORDS_MAX if self._fills else SCAN_CHUNK_RECORDS
         count = size_bytes = 0
+        prefix, is_compared = b"", False
         for key, stored in self._ports.engine.scan(
             Space.DATA, after + b"\x00" if after else start, upto + b"\x00" if upto else end
         ):
             count += 1
             size_bytes += len(stored)
-            if self._is_of_these(key) and not self._show(key, stored, see):
-                return count, key, False
-            if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+            if not (prefix and key.startswith(prefix)):
+                prefix, is_compared = self._bucket_of(key)
+            if is_compared and (leaves is None or leaf_of(key, leaf_count) in leaves):
+                try:
+                    digest, _, body = unpack(key, stored)
+                except DamagedRecord:
+                    self._storage.records.on_damaged(key)
+                else:
+                    if not see(key, digest, body):
+                        return count, key, False
+            if count >= count_max or size_bytes >= SCAN_CHUNK_BYTES:
                 return count, key, True
         return count, b"", True
 
-    def _is_of_these(self, key: bytes) -> bool:
-        if not self._leaves[leaf_of(key, self._leaf_count)] or not is_storage_key(key, self._partitions):
-            return False
-        return self._storage.trees.scheme_of(key) == self._n and not self._storage.discards(key)
-
-    def _show(self, key: bytes, stored: bytes, see: See) -> bool:
-        try:
-            digest, _, body = unpack(key, stored)
-        except DamagedRecord:
-            self._storage.records.on_damaged(key)
-            return True
-        return see(key, digest, body)
+    def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
+        """(the prefix of all storage keys of its bucket, whether they are in this tree); no prefix if it is no key."""
+        trees = self._storage.trees
+        if not is_storage_key(key, trees.partitions):
+            return b"", False
+        return key[: 3 + key[2]], trees.scheme_of(key) == self._n and not self._storage.discards(key)

@@ -2,7 +2,11 @@
 
 A record goes to all replicas of its key, as in a repair, so it mints no version and can be sent again at any time. When
 W replicas have it, the key is read back, because a later write or delete may hide it. Anti-entropy brings the record to
-the other replicas. Clients' requests come first: the records are background work.
+the other replicas.
+
+From feature level 3, the records of a batch travel in one block for each member (`block_writes`), and a key that was
+new to all its replicas is not read back. Large collections, and clusters with several regions, get a message for each
+record.
 
 Before the first one, every member goes on with epochs above those in the backup (`begin`). The members of the cluster
 that was backed up had the same numbers. An epoch that both clusters had used for one key would make two different
@@ -23,23 +27,26 @@ from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.conversion import settled
 from quorate.core.errors import StorageError
+from quorate.core.generations import lives
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.core.limits import (
+    BLOCK_RECORDS_MAX,
     BYTES_PER_MS_MIN,
     EXCHANGE_RECORDS_PER_OPERATION,
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
 from quorate.core.messages import Status, Write
-from quorate.core.pages.layout import paged_bytes
+from quorate.core.pages.layout import is_paged, paged_bytes
 from quorate.core.pages.page_set import is_page
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register
 from quorate.core.restored_keys import outcome_of
-from quorate.core.store import Admin, Failure, GetRequest, GetResult, RestoredRecord, got
+from quorate.core.store import Admin, Failure, GetRequest, GetResult, RestoredRecord
 from quorate.node.fence import Fence
+from quorate.node.healing.block_writes import BlockWrites
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answers, pause, run, together
@@ -55,6 +62,8 @@ READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
 """A year: no cluster's clocks were further ahead."""
+_PLAIN_RECORD: Final = 0x93
+"""The first byte of a record that has no field for a ballot."""
 _END: Final = b"\xff\xff\xff"
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
@@ -71,7 +80,9 @@ class Restoring:
         load: Load,
         storage: Storage,
         coordinator: Coordinator,
+        blocks: BlockWrites,
     ) -> None:
+        self._blocks = blocks
         self._ports = ports
         self._fence = fence
         self._view = view
@@ -152,12 +163,17 @@ class Restoring:
         run(self._take(records), done)
 
     async def _take(self, records: Sequence[RestoredRecord]) -> Admin | Failure:
-        await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
+        if self._sends_blocks():
+            await self._load.transfers.step()
+        else:
+            await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
         table = self._view.bucket_generations
-        records = [(table.live(one) if one == bucket_name(one) else one, key, body) for one, key, body in records]
-        if any(table.is_retired(bucket) for bucket, _, _ in records):
+        named = dict.fromkeys([one for one, _, _ in records])
+        buckets = {one: table.live(one) if one == bucket_name(one) else one for one in named}
+        records = [(buckets[one], key, body) for one, key, body in records]
+        if any(map(table.is_retired, buckets.values())):
             return Failure("caller", NOT_STAGED)
-        if read_only := [one for one, _, _ in records if self._view.bucket(one).read_only and table.is_live(one)]:
+        if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
             return Failure("caller", is_read_only(bucket_name(read_only[0])))
         try:
             now_ms = self._ports.clock.wall_ms()
@@ -167,11 +183,37 @@ class Restoring:
             return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
-        stored = await together(self._stored(write) for write in writes)
+        if self._sends_blocks() and len(writes) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in writes):
+            stored = await self._stored_in_blocks(writes)
+        else:
+            stored = await together(self._stored(write) for write in writes)
         if all(stored):
             return await self._counted(writes)
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    def _sends_blocks(self) -> bool:
+        return self._view.level >= 3 and not self._view.region_of
+
+    async def _stored_in_blocks(self, writes: list[_Restored]) -> list[bool]:
+        """Send the records to all their replicas. For each, in any order: do enough replicas have it?"""
+        groups: dict[tuple[BucketView, Placement], list[_Restored]] = {}
+        for write in writes:
+            groups.setdefault((write.bucket, write.placement), []).append(write)
+        blocks: dict[int, list[tuple[bytes, bytes]]] = {}
+        for (_, placement), group in groups.items():
+            pairs = [(write.key, write.body) for write in group]
+            for member in placement.homes:
+                blocks.setdefault(member, []).extend(pairs)
+        found = await self._blocks.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
+        not_new = {key for keys in found.values() for key in keys}
+        stored: list[bool] = []
+        for (_, placement), group in groups.items():
+            stored += [group[0].is_on_enough(list(found))] * len(group)
+            if all(member in found for member in placement.homes):
+                for write in group:
+                    write.is_new = write.key not in not_new
+        return stored
 
     def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
         """The pages of a large collection come before its record, and stay here until the replicas have fetched them.
@@ -184,15 +226,19 @@ class Restoring:
                 partition = self._view.ring.partition_of_slot(slot_of_name(canonical_name(bucket, key)))
                 pages.take_restored(storage_key(partition, bucket, key), encoded)
         for write in writes:
-            pages.require(write.key, write.record)
+            if write.is_paged:
+                pages.require(write.key, write.record)
 
     async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
         """How many keys have each outcome of `core.restored_keys`."""
         now_ms = self._ports.clock.wall_ms
-        unread = [write for write in writes if got(write.record, 0, now_ms()).found]
-        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(unread))
+        began_ms = now_ms()
+        live = [write for write in writes if lives(write.record, began_ms)]
+        unread = [write for write in live if not write.is_new]
+        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live) - len(unread))
         failures = 0
         while unread:
+            await self._load.transfers.step()
             chunk, unread = unread[:READS_AT_ONCE], unread[READS_AT_ONCE:]
             failure: Failure | None = None
             for write, found in zip(chunk, await together(map(self._read, chunk)), strict=True):
@@ -214,8 +260,7 @@ class Restoring:
 
     def _stored(self, write: _Restored) -> Wait[bool]:
         """Send the record to all replicas; do enough of them have it?"""
-        size_bytes = len(write.body) + paged_bytes(write.record)
-        timeout_ms = min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+        timeout_ms = _timeout_ms(len(write.body) + paged_bytes(write.record))
         version, flags = self._view.version, write.bucket.flags
 
         def start(resume: Callable[[bool], None]) -> None:
@@ -256,16 +301,20 @@ class Restoring:
         return Failure("unavailable", f"this node does not accept writes now: {self._fence.reason or 'it is starting'}")
 
 
+def _timeout_ms(size_bytes: int) -> int:
+    return min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+
+
 class _Restored:
     """One record, and where it belongs in this cluster."""
 
-    __slots__ = ("body", "bucket", "key", "name", "placement", "record")
+    __slots__ = ("body", "bucket", "is_new", "is_paged", "key", "name", "placement", "record")
 
     def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
         name, key, body = restored
         record = decode_record(body)
-        if decode_register(body).ballot != NO_BALLOT:
+        if body[0] != _PLAIN_RECORD and decode_register(body).ballot != NO_BALLOT:
             body = encode_record(record)  # Ballots count in the cluster that gave them.
         self.bucket: BucketView = view.bucket(name)
         if self.bucket.last_write_wins and len(record.siblings) > 1:
@@ -278,6 +327,9 @@ class _Restored:
         self.name = (name, key)
         self.body = body
         self.record = record if body is restored[2] else decode_record(body)
+        self.is_paged = is_paged(record)
+        self.is_new = False
+        """No replica held the key before, so nothing can hide the record."""
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
         """True if W replicas of each side have it, or all of them in a region with fewer nodes."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 from quorate.core.messages import (
     ActivityAsk,
     ActivityReply,
+    BlockReply,
     CensusAsk,
     CensusReply,
     Collect,
@@ -21,6 +22,7 @@ from quorate.core.messages import (
     FarWrite,
     FeedAsk,
     FeedReply,
+    FillKeys,
     ForwardGet,
     ForwardPut,
     ForwardReply,
@@ -56,6 +58,7 @@ from quorate.core.messages import (
     TreeSums,
     TreeSumsReply,
     Write,
+    WriteBlock,
     WriteReply,
 )
 from quorate.node.peers.peers import Peers
@@ -80,6 +83,8 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     TreeRoots: (TreeRootsReply,),
     TreeSums: (TreeSumsReply,),
     LeafKeys: (LeafKeysReply,),
+    FillKeys: (LeafKeysReply,),
+    WriteBlock: (BlockReply,),
     CollectAsk: (CollectReply,),
     Collect: (CollectReply,),
     HoldsAsk: (HoldsReply,),

@@ -33,13 +33,13 @@ from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.intents import restored
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
 from quorate.core.merged_records import StoredRecord, merged_records
-from quorate.core.pages.layout import roots_in
+from quorate.core.pages.layout import may_be_paged, roots_in
 from quorate.core.pages.merge import synced
 from quorate.core.pages.page_set import PAGES, PageSet, PagesMissing
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import KeyName
-from quorate.core.registers import joined
+from quorate.core.registers import joined, may_have_pending
 from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 
@@ -87,19 +87,24 @@ class BackupReader:
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for node in self._snapshots for stream in self._streams(node)]
-        for key, merged in merged_records(streams, self._is_register, self._synced):
-            partition, stored, own_key = split_storage_key(key)
-            if not self._bucket_generations.is_live(stored):
+        prefix = named = b""
+        is_live = shows_one = False
+        for key, body in merged_records(streams, self._is_register, self._synced):
+            if not (prefix and key.startswith(prefix)):
+                partition, stored, _ = split_storage_key(key)
+                prefix, named = storage_key(partition, stored, b""), storage_key(partition, bucket_name(stored), b"")
+                is_live, shows_one = self._bucket_generations.is_live(stored), resolves(bucket_name(stored))
+            if not is_live:
                 continue
-            name = bucket_name(stored)
-            try:
-                body = restored(key, merged, body_of, self._pages_of(key))
-                deque(self.pages(body), maxlen=0)
-            except PagesMissing:
-                self._note_lost(key)
-                continue
+            if may_have_pending(body) or may_be_paged(body):
+                try:
+                    body = restored(key, body, body_of, self._pages_of(key))  # noqa: PLW2901
+                    deque(self.pages(body), maxlen=0)
+                except PagesMissing:
+                    self._note_lost(key)
+                    continue
             if not body.startswith(_NEVER_WRITTEN, 1):
-                yield storage_key(partition, name, own_key), _resolved(body) if resolves(name) else body
+                yield key if named == prefix else named + key[len(prefix) :], _resolved(body) if shows_one else body
 
     def pages(self, body: bytes) -> Iterator[bytes]:
         """The encoded pages of the record that `records` has just given, children first."""

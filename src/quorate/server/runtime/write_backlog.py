@@ -11,8 +11,10 @@ from quorate.node.fence import Cause
 from quorate.node.node import Node
 
 CHECK_INTERVAL_S: Final = 0.1
+SLOW_TRANSFERS_AT: Final = 0.4
+"""Of the backlog at which RocksDB blocks. Transfers give way first."""
 SLOW_DOWN_AT: Final = 0.55
-"""Of the backlog at which RocksDB blocks: clients' writes are refused as overloaded."""
+"""Clients' writes are refused as overloaded."""
 FENCE_AT: Final = 0.75
 """Writes from other nodes are refused too, and they keep hints."""
 _REASON: Final = "the disk cannot keep up with the writes"
@@ -21,6 +23,7 @@ log = logging.getLogger("quorate.storage")
 
 
 def limit_writes(node: Node, backlog: float) -> None:
+    node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_AT
     node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_AT)
     if backlog >= FENCE_AT:
         if node.fence.put_up(Cause.DISK_BEHIND, _REASON):

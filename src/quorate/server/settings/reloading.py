@@ -22,7 +22,15 @@ from quorate.core.ring.ring import Member
 from quorate.core.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 
-APPLIED: Final = ("clock_skew_max_ms", "http_hosts", "log_format", "log_level", "tls_optional", "value_bytes_max")
+APPLIED: Final = (
+    "clock_skew_max_ms",
+    "http_hosts",
+    "log_format",
+    "log_level",
+    "tls_optional",
+    "transfer_percent",
+    "value_bytes_max",
+)
 """Settings that change while the node runs."""
 FILE_ONLY: Final = ("tls_optional",)
 """Those of them that no client may change."""

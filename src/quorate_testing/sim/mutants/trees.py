@@ -6,6 +6,7 @@ from typing import Any
 
 from quorate.node.healing.anti_entropy import AntiEntropy
 from quorate.node.healing.exchange import Exchange
+from quorate.node.storage.blocks import BlockMerge
 from quorate.node.storage.records import RecordStore
 from quorate.node.storage.tree_documents import load_trees
 from quorate.node.storage.trees import Trees
@@ -38,6 +39,16 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
 
     patches.replace(Exchange, "_take", move)
     patches.replace(Exchange, "_give", move)
+
+
+@mutant(
+    "A block of records is stored as if none of its keys existed.",
+    ("T", "D", "R"),
+    SimOptions(seconds=20, faults=(MEMBERSHIP,)),
+    "blocks meet clients' writes while a new member is filled",
+)
+def a_block_overwrites_what_is_there(patches: Patches) -> None:
+    patches.replace(BlockMerge, "_held", lambda self, keys: [None] * len(keys))
 
 
 @mutant(
