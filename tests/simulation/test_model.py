@@ -180,6 +180,14 @@ def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
     assert not allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
 
 
+def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> None:
+    both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
+    puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
+    assert allowed("siblings", [*puts, f"1 4-5: {both}"])
+    assert not allowed("siblings", [*puts, f"1 9-10: {both}"])
+    assert not allowed("siblings", [puts[0], "2 3-8: SET b → 'OK'", f"2 4-5: {both}"]), "all replicas held the first"
+
+
 def test_fallbacks_never_report_a_key_as_missing() -> None:
     assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 

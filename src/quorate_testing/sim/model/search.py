@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from quorate_testing.sim.model import commands
 from quorate_testing.sim.model.choices import Chooser, every_way
 from quorate_testing.sim.model.commands import READS, Command
-from quorate_testing.sim.model.facts import Fact, Moment, State, is_text
+from quorate_testing.sim.model.facts import LIFETIME, Fact, Moment, State, is_text
 from quorate_testing.sim.model.key import Key, Step
 
 STEPS_MAX: Final = 4_000
@@ -249,13 +249,21 @@ class _Search:
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
-        """A write that learns of others from the replicas replaces them in a second round. Both can be seen."""
+        """A write that learns of others from the replicas replaces them in a second step. Until it is answered, others
+        can see the first step alone. Its coordinator may have missed any write of this round, even an acknowledged one.
+        """
         operation = self._history[number]
-        if operation.decided or not state.removed - common.removed:
+        removed = state.removed - common.removed
+        if operation.decided or not removed:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
-        first = State(added, state.removed & common.facts)
-        return (first, state) if state.removed - common.removed - common.facts else (state,)
+        known = removed & common.facts
+        stages = (state,) if known == removed else (State(added, known), state)
+        first_of_round = self._first_of_round[operation.round] * COMMANDS_MAX
+        missed = frozenset(fact for fact in known if fact.write >= first_of_round)
+        if all(fact.type == LIFETIME for fact in missed):
+            return stages
+        return (State(added, known - missed), *stages)
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
