@@ -17,6 +17,8 @@ from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
 from quorate.core.cells import COUNTER, EXPIRY, HASH, has_names, values
 from quorate.core.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
+from quorate.core.errors import CallerError
+from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.record import TOMBSTONE, VALUE, Cell, Context, Record, Sibling, check, decode_record, encode_record
 from quorate.core.store import GetResult, got
 from quorate.core.sums import MARKS_KEPT_MS, OLD_MARKS_MAX, mark_cells, with_marks
@@ -276,15 +278,25 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
     assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
-@pytest.mark.parametrize("apart", [False, True])
-def test_only_a_few_old_marks_stay_unless_a_replica_is_unreachable(apart: bool) -> None:
-    gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if apart else 0))
+@pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
+def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) -> None:
+    gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if other == "unreachable" else 0))
+    here.rules.contact_changed_ms = MARKS_KEPT_MS if other == "just back" else 0
     fields = [HASH + b"%d" % number for number in range(2 * OLD_MARKS_MAX)]
     gone.write(1_000, *[Change(ADD, field, 1) for field in fields])
     here.record = gone.record
     here.write(1_001, *[Change(ASSIGN, field, b"0") for field in fields])
     here.write(1_002 + MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert len(mark_cells(here.record.cells)) == (len(fields) if apart else OLD_MARKS_MAX)
+    assert len(mark_cells(here.record.cells)) == (OLD_MARKS_MAX if other == "repaired" else len(fields))
+
+
+def test_a_reset_whose_marks_do_not_fit_is_refused_while_a_replica_is_unreachable() -> None:
+    away, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000))
+    fields = [HASH + b"%d" % number + b"." * 900 for number in range(CELLS_BYTES_MAX // 960)]
+    away.write(1_000, *[Change(ADD, field, 1) for field in fields])
+    here.record = away.record
+    with pytest.raises(CallerError):
+        here.write(1_001, Change(CLEAR, b""))
 
 
 def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:

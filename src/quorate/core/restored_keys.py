@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from quorate.core.causality.version_vectors import descends
+from quorate.core.cells import COUNTER
 from quorate.core.pages.layout import are_paged, paged_in
 from quorate.core.record import Cells, Record
 from quorate.core.store import GetResult, got
@@ -28,9 +29,13 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
             shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
-        if backed_up.context.marks and found.context.marks:  # A counter, to which others may have added.
+        if _is_counter(backed_up) and _is_counter(found):  # Others may have added to it.
             shown = shown or descends(found.context.clock, record.clock)
     return "restored" if shown else "written_since"
+
+
+def _is_counter(found: GetResult) -> bool:
+    return any(mark.name == COUNTER for mark in found.context.marks)
 
 
 def _writers(cells: Cells) -> set[int]:

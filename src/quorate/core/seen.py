@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from quorate.core.cells import COUNTER
 from quorate.core.errors import CallerError
 from quorate.core.record_types import Actor, Cell, Context
 from quorate.core.sums import marks_for
@@ -15,7 +16,8 @@ _DECODER = msgspec.msgpack.Decoder(Context)
 
 def of_string(context: Context) -> bytes:
     """`context`: that of the read. Its marks hold the totals of the runs."""
-    return msgspec.msgpack.encode(Context(context.clock, marks=context.marks))
+    marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
+    return msgspec.msgpack.encode(Context(context.clock, marks=marks))
 
 
 def of_cells(cells: Iterable[Cell]) -> bytes:

@@ -15,13 +15,18 @@ from msgspec.structs import replace
 
 from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.buckets import TTL_S_MAX, BucketProperties
-from quorate.core.causality.dotted_version_vectors import context_of, kind_of, live_siblings, own_expiry_ms
+from quorate.core.causality.dotted_version_vectors import (
+    context_after,
+    context_of,
+    kind_of,
+    live_siblings,
+    own_expiry_ms,
+)
 from quorate.core.cells import (
     COUNTER,
     EXPIRY,
     LATEST,
     MARK,
-    cells_of,
     cells_of_type,
     latest_time,
     shown_type,
@@ -39,9 +44,9 @@ from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
-from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step
+from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step, VersionVector
 from quorate.core.ring.ring import Ring
-from quorate.core.sums import CONTEXT_SUMS_MAX, counter_marks, counting_marks, marks_for, totals_in, without_marked
+from quorate.core.sums import counting_marks, resets_in, totals_in, without_marked
 from quorate.core.transactions import Transactions
 from quorate.core.users import PasswordHash, UserChange
 
@@ -193,20 +198,30 @@ def got(record: Record | None, name: int, now_ms: int) -> GetResult:
         collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
         if collection.is_paged:
             collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
-        elif len(record.cells) <= CONTEXT_SUMS_MAX and (totals := totals_in(record.cells)):
-            return GetResult(replace(context_of(record, name), marks=totals), [], collection)
-        return GetResult(context_of(record, name), [], collection)
+        return GetResult(context_with_totals(record, name), [], collection)
     siblings = with_counter(found.siblings, cells)
     if found.since or siblings is not found.siblings or found.expiry_ms:
         siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
-    return GetResult(counter_context(record, name), siblings)
+    return GetResult(context_with_totals(record, name), siblings)
 
 
-def counter_context(record: Record, name: int) -> Context:
-    """The context of `record`, with what it holds of a string's partial sums."""
-    context = context_of(record, name)
-    marks = counter_marks(record.cells) + tuple(marks_for(cells_of(record.cells, COUNTER)))
+def context_with_totals(record: Record, name: int) -> Context:
+    """The context of `record`, with what it holds of partial sums (`core.sums`)."""
+    context, marks = context_of(record, name), totals_in(record.cells)
     return Context(context.clock, context.time, name, context.ended, marks) if marks else context
+
+
+def written_context(record: Record | None, name: int) -> Context:
+    """The context after a write of cells. Clients get none for a write of a collection, so that needs no totals."""
+    if record is None or not record.cells or record.cells[-1].name > COUNTER:
+        return context_of(record, name)
+    return context_with_totals(record, name)
+
+
+def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
+    """`context_after`, with the marks that it covers."""
+    context = context_after(record, seen, own, name)
+    return replace(context, marks=resets_in(record.cells)) if record.cells else context
 
 
 def record_of(found: GetResult) -> Record | None:

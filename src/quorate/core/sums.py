@@ -12,7 +12,10 @@ Marks are cells, so they merge like all others. Their number is bounded:
 - There is one mark and one checkpoint for each run, and several only if they were written concurrently.
 - An actor removes the marks of its runs that have ended.
 - Marks of actors that never write again would stay. So of those older than `MARKS_KEPT_MS`, a write keeps only the
-  latest `OLD_MARKS_MAX`, unless a replica is unreachable.
+  latest `OLD_MARKS_MAX`, if all replicas have been reachable for `REPAIR_MS`.
+
+A context carries the totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the coordinator takes
+them from its own record. It refuses the write if that record is older than the context, or a run has grown since.
 """
 
 from __future__ import annotations
@@ -26,25 +29,32 @@ from typing import Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.version_vectors import end_of_block
-from quorate.core.cells import COUNTER, EXPIRY, MARK, amount_in, cells_of
+from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.cells import COUNTER, EXPIRY, HASH, MARK, SORTED_SET, amount_in, cells_of
+from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.numbers import amount_of, total
+from quorate.core.pages.layout import are_paged
 from quorate.core.ranges import FLOAT_MAX
-from quorate.core.record_types import Actor, Cell, Cells, Context, Dot, Mark, Sum
+from quorate.core.record_types import PARTIAL, Actor, Cell, Cells, Context, Dot, Mark, Paged, Record, Sum
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
+REPAIR_MS: Final = 86_400_000
+"""The time that repair gets to deliver the runs of a replica that has returned."""
 CONTEXT_SUMS_MAX: Final = 100
 """The context of a collection with more cells carries no totals. They would not fit into a token."""
 _MARK_BYTES: Final = 70
 """What a mark takes beside the name of its cell. All marks of a key together take at most `CELLS_BYTES_MAX`."""
+_TOO_MANY_MARKS: Final = (
+    "this write affects too many counters that another replica may be increasing; send it without a context, and when "
+    "all replicas have been reachable for ten minutes"
+)
 
 Run = tuple[bytes, Actor, int]
 """The cell's name, the actor, and `Sum.run`."""
 
 _name: Final = attrgetter("name")
-_time: Final = attrgetter("time")
 _MARK_NAME: Final = Struct(">QQQ?")
 
 
@@ -115,12 +125,13 @@ def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
 
 
 def marks_after(
-    before: Cells, new: list[Mark], values: Cells, dot: Dot, time: int, since: int = 0, apart: bool = False
+    before: Cells, new: list[Mark], values: Cells, dot: Dot, time: int, since: int, in_touch_ms: int | None
 ) -> list[Cell]:
     """The cells of marks after the event `dot`, in their order.
 
     `before`: those that there were. `new`: what the event has seen. `values`: the cells of values after the event.
-    `apart`: a replica is unreachable, and may be continuing any run.
+    `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run. Then
+    no mark is dropped, and a reset that leaves too many raises `CallerError`.
     """
     if not before and not new:
         return []
@@ -135,35 +146,67 @@ def marks_after(
     for mark in new:
         name = MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), mark.reset)
         _keep(kept, Cell(name, dot[0], dot[1], time, mark), mark, values, dot[0])
-    old_before = 0 if apart else time - (MARKS_KEPT_MS << LOGICAL_BITS)
-    return sorted(_latest_that_fit(list(kept.values()), old_before), key=_name)
+    cells = list(kept.values())
+    if in_touch_ms is not None:
+        cells = _latest_that_fit(cells, time - (MARKS_KEPT_MS << LOGICAL_BITS) if in_touch_ms >= REPAIR_MS else 0)
+    elif len(cells) > len(before) and sum(map(_size_of, cells)) > CELLS_BYTES_MAX:
+        raise CallerError(_TOO_MANY_MARKS)
+    return sorted(cells, key=_name)
 
 
 def with_marks(before: Cells, kept: Cells, seen: tuple[Mark, ...], dot: Dot, time: int) -> Cells:
-    """The cells after the put `dot`, which has `kept` some of those `before`. `seen`: the marks of its context."""
+    """The cells after the put `dot`, which has `kept` some of those `before`. `seen`: the marks of its context.
+
+    Raises `CallerError`.
+    """
     standing = set(kept)
     new = [mark for mark in seen if mark.reset] + marks_for([cell for cell in before if cell not in standing])
     # The put may replace an equal mark that this node does not hold, and for which the one here was dropped elsewhere.
     carried = set(seen)
     older = tuple([cell for cell in mark_cells(before) if cell.value not in carried])
-    marks = marks_after(older, new, kept, dot, time)
+    marks = marks_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
     at = bisect_left(kept, MARK, key=_name)
     return kept[:at] + tuple(marks) + kept[at:]
 
 
-def counter_marks(cells: Cells) -> tuple[Mark, ...]:
-    """The resets of a string's sums. A context that covers these marks replaces them, so it has to carry them."""
-    return tuple([mark for mark in marks_in(cells) if mark.reset and mark.name == COUNTER])
+def resets_in(cells: Cells) -> tuple[Mark, ...]:
+    """The marks of resets. A context that covers them replaces them, so it has to carry them."""
+    resets = [mark for mark in marks_in(cells) if mark.reset]
+    if len(resets) > CONTEXT_SUMS_MAX:
+        return (*[mark for mark in resets if mark.name == COUNTER], PARTIAL)
+    return tuple(resets)
 
 
 def totals_in(cells: Cells) -> tuple[Mark, ...]:
-    """What the context of a collection carries, so that a write with it resets only the increments that were read."""
-    return tuple([mark for mark in marks_in(cells) if mark.reset] + marks_for(cells))
-
-
-def lacks_totals(cells: Cells, seen: Context) -> bool:
-    """True if the writer has read a part of a run in a large collection, and its context does not say how much."""
+    """What the context of a read carries, so that a write with it resets only the increments that were read."""
     if len(cells) <= CONTEXT_SUMS_MAX:
+        totals = marks_for(cells)
+        is_partial = are_paged(cells) and any(map(_has_paged_sums, cells))
+    else:  # Looking at each cell would slow down every read.
+        totals = marks_for(cells_of(cells, COUNTER))
+        is_partial = _has_type(cells, HASH) or _has_type(cells, SORTED_SET)
+    if is_partial:
+        totals.append(PARTIAL)
+    return resets_in(cells) + tuple(totals)
+
+
+def _has_paged_sums(cell: Cell) -> bool:
+    value = cell.value
+    return isinstance(value, Paged) and any(writer[2] for writer in value.writers)
+
+
+def _has_type(cells: Cells, kind: bytes) -> bool:
+    at = bisect_left(cells, kind, key=_name)
+    return at < len(cells) and cells[at].name[:1] == kind
+
+
+def lacks_totals(record: Record | None, seen: Context) -> bool:
+    """True if neither the context nor `record` tells how much of each run the writer has read."""
+    cells = () if record is None else record.cells
+    if PARTIAL in seen.marks:
+        if record is None or not descends(record.clock, seen.clock):
+            return True
+    elif len(cells) <= CONTEXT_SUMS_MAX:  # Version 0.2 did not flag the contexts of large collections.
         return False
     carried = {(mark.name, mark.actor, mark.run) for mark in seen.marks}
     for cell in cells:
@@ -189,11 +232,20 @@ def _last_time(mark: Mark, values: Cells) -> int:
     return -1
 
 
+def _size_of(cell: Cell) -> int:
+    return _MARK_BYTES + (len(cell.value.name) if isinstance(cell.value, Mark) else 0)
+
+
+def _age_order(cell: Cell) -> tuple[int, int]:
+    """Of the marks of one reset, those of the most recent increments are the latest."""
+    return (cell.time, cell.value.time if isinstance(cell.value, Mark) else 0)
+
+
 def _latest_that_fit(cells: list[Cell], old_before: int) -> list[Cell]:
-    cells.sort(key=_time, reverse=True)
+    cells.sort(key=_age_order, reverse=True)
     size_bytes = old = 0
     for count, cell in enumerate(cells):
-        size_bytes += _MARK_BYTES + (len(cell.value.name) if isinstance(cell.value, Mark) else 0)
+        size_bytes += _size_of(cell)
         old += int(cell.time < old_before)
         if size_bytes > CELLS_BYTES_MAX or old > OLD_MARKS_MAX:
             return cells[:count]

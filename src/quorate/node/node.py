@@ -214,8 +214,7 @@ class Node:
 
     def on_introduced(self, member: int) -> None:
         """Only now does `member` count as connected."""
-        self.peers.disconnected.pop(member, None)
-        self.peers.detector.on_connected(member, self.ports.clock.monotonic_ms())
+        self.peers.on_connected(member)
         self.readiness.on_introduced(member)
         self.ring_service.on_connected()
         self.handoff.wake(member)
@@ -225,8 +224,7 @@ class Node:
         self.incarnations.on_disconnected(member)
         self.newcomers.on_disconnected(member)
         now_ms = self.ports.clock.monotonic_ms()
-        if member in self.view.names:
-            self.peers.disconnected.setdefault(member, now_ms)
+        self.peers.on_disconnected(member, now_ms)
         self.introductions.on_disconnected(member)
         self.handoff.on_disconnected(member)
         self.page_transfer.on_disconnected(member)

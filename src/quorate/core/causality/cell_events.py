@@ -47,7 +47,7 @@ _PILED_UP_MAX: Final = 128
 class Rules:
     """What a write has to know of its bucket and its cluster."""
 
-    __slots__ = ("apart_since_ms", "last_write_wins", "level", "linear", "ttl_ms")
+    __slots__ = ("apart_since_ms", "contact_changed_ms", "last_write_wins", "level", "linear", "ttl_ms")
 
     def __init__(
         self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart_since_ms: int = 0
@@ -59,6 +59,8 @@ class Rules:
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
         """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
+        self.contact_changed_ms = 0
+        """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
 
 
 def writes_level_2(record: Record | None, level: int) -> bool:
@@ -249,8 +251,9 @@ class CellEvent:
                 new += marks_for(cells_of(cells, name))
         if self.sets_lifetime and self.expiry_ms:
             new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
-        dot, apart = (self.actor, self.counter), bool(self._rules.apart_since_ms)
-        return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, apart)
+        rules, dot = self._rules, (self.actor, self.counter)
+        in_touch_ms = None if rules.apart_since_ms else self.now_ms - rules.contact_changed_ms
+        return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, in_touch_ms)
 
 
 def _expiry_in(cell: Cell) -> int:

@@ -133,22 +133,10 @@ class CellWrite:
         event.reset_names.update(self._resets)
         return outcomes
 
-    def take_back(self, change: Change, counter: int, is_hidden: bool) -> None:
-        """Remove what `change` wrote as this actor's event `counter`. `is_hidden`: the key has another type."""
-        name = change.name
-        for cell in self._at(name):
-            if cell.actor != self._actor or cell.counter not in (counter, self._counter):
-                continue
-            others = [other for other in self._at(name) if other is not cell]
-            amount = read.amount_in(cell.value)
-            if amount is not None and not is_hidden:
-                added = read.score_in(change.value) if name[:1] == read.SORTED_SET else change.value
-                assert isinstance(added, int | float)
-                rest, run = amount_of(total([amount, -added])), run_of(cell)[2]
-                if rest or run != counter:
-                    others.append(self.event.cell(name, Sum(run, rest)))
-            self._written[name] = others
-            self._shown = None
+    def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
+        """Remove what the event `dot` wrote under `name`."""
+        self._written[name] = [cell for cell in self._at(name) if cell.dot != dot]
+        self._shown = None
 
     def _refuse_other_type(self, kind: bytes) -> None:
         if not self._shown:

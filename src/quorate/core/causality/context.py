@@ -28,6 +28,7 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX
 from quorate.core.old_formats.events import is_format_1, renumbered_context
 from quorate.core.record import EMPTY_CONTEXT, Context, in_order
+from quorate.core.record_types import PARTIAL
 
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
@@ -88,14 +89,15 @@ def decode_context(token: str | bytes) -> Context:
 
 
 def _with_marks(context: Context, without: bytes) -> bytes:
-    """The encoded context, with as many of its latest marks as fit into a token."""
+    """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
-    while marks:
+    while True:
         encoded = _encode(Context(context.clock, context.time, context.key_hash, context.ended, tuple(marks)))
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
             return encoded
-        del marks[len(marks) * 3 // 4 :]
-    return without
+        if marks == [PARTIAL]:
+            return without
+        marks = [*marks[: (len(marks) - 1) * 3 // 4], PARTIAL]
 
 
 def _check(context: Context) -> None:

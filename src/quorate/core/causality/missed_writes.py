@@ -8,7 +8,9 @@ The reply to an assignment or DEL says whether it was the first. Clocks cannot t
 concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
 coordinators read first, and keep their replies.
 
-Only a request that should have been refused, such as an increment of text, has its own cells removed again.
+A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
+So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
+this takes a write that was missed without any sign of a failure.
 """
 
 from __future__ import annotations
@@ -22,13 +24,13 @@ from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import EXPIRY, cells_of, cells_of_type
+from quorate.core.cells import EXPIRY, cells_of, cells_of_type, has_names
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.record_types import Actor, Dot, Record
 
-Reply = tuple[Outcome, ...] | CallerError
-"""Of one request."""
+Reply = tuple[Outcome, ...] | CallerError | None
+"""Of one request. None: its outcome is unknown."""
 _NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
 
 
@@ -44,6 +46,18 @@ def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool)
             if change.action != action or change.conditions or change.name == EXPIRY:
                 return False
     return True
+
+
+def last_writer(record: Record | None, since: int) -> int:
+    """The member that last changed the cells of `record`. 0: it holds none, or none after the HLC time `since`."""
+    member = 0
+    if record is not None and has_names(record.cells):
+        for cell in record.cells:
+            if cell.name:
+                break
+            if cell.time > since:
+                member, since = member_of(cell.actor), cell.time
+    return member
 
 
 def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
@@ -72,8 +86,8 @@ class FirstEvent:
 
     def complete(
         self, second: CellWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
-    ) -> list[Reply] | None:
-        """Make `second`, an event on all that is known by now, and return the replies. None: they are not known.
+    ) -> list[Reply]:
+        """Make `second`, an event on all that is known by now, and return the replies.
 
         `held`: what other nodes held when the first event reached them.
         """
@@ -85,6 +99,7 @@ class FirstEvent:
         informed = CellWrite(before, self.dot[0], self.time, self.now_ms, rules)
         replies = replies_of(informed, requests)
         replaces = self._misses_values(before, requests)
+        withdrawn = 0
         for place, changes in enumerate(requests):
             reply, first = replies[place], self.replies[place]
             assert isinstance(first, tuple), "a request that is refused waits for a read"
@@ -94,13 +109,14 @@ class FirstEvent:
                     replies_of(second, [changes])
             elif not self._was_wrong(changes[0], reply, informed):
                 replies[place] = first
-            elif second.dot[0] != self.dot[0]:
-                return None
             else:
-                for change in changes:
-                    second.take_back(change, self.dot[1], isinstance(reply, WrongType))
+                replies[place] = None
+                if isinstance(reply, WrongType):  # Its cells would hide the acknowledged value.
+                    withdrawn += 1
+                    for change in changes:
+                        second.take_back(change.name, self.dot)
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
-        second.event.restarts_ttl = any(isinstance(reply, tuple) for reply in replies)
+        second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
         return replies
 
@@ -123,7 +139,7 @@ class FirstEvent:
         names = [change.name for changes in requests for change in changes]
         return any(not covers(known, *cell.dot) for name in names for cell in cells_of(before.cells, name))
 
-    def _was_wrong(self, change: Change, error: CallerError, informed: CellWrite) -> bool:
+    def _was_wrong(self, change: Change, error: CallerError | None, informed: CellWrite) -> bool:
         """Did the request have to be refused? Not if its own type is only hidden by a concurrent one, or for size."""
         if isinstance(error, WrongType):
             return not cells_of_type(informed.event.found.cells, change.name[:1])

@@ -27,12 +27,14 @@ class Peers:
         "_ports",
         "_unusable_ms",
         "_view",
+        "contact_changed_ms",
         "detector",
         "disconnected",
         "dispatch",
         "latencies",
         "own_number",
         "requests",
+        "steady_since",
     )
 
     def __init__(self, ports: Ports, fence: Fence, view: ClusterView) -> None:
@@ -42,6 +44,11 @@ class Peers:
         self._unusable_ms = 0.0
         self._apart_since_ms = 0
         self._view = view
+        self.contact_changed_ms = ports.clock.wall_ms()
+        """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
+        around that time."""
+        self.steady_since = 0
+        """An HLC time after that moment, which the first write of cells sets; 0: there has been none."""
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
         """Other members that this node is not connected with, or not introduced to yet (`introductions`) → since when,
@@ -132,10 +139,25 @@ class Peers:
     def on_probe(self, member: int, message: Probe, age_ms: float) -> None:
         self.send(member, ProbeReply(message.id))
 
+    def on_connected(self, member: int) -> None:
+        """`member` has introduced itself, and may be used."""
+        self.disconnected.pop(member, None)
+        self.detector.on_connected(member, self._ports.clock.monotonic_ms())
+        self._on_contact_changed()
+
+    def on_disconnected(self, member: int, now_ms: float) -> None:
+        if member in self._view.names and member not in self.disconnected:
+            self.disconnected[member] = now_ms
+            self._on_contact_changed()
+
     def on_stall(self, now_ms: float) -> None:
-        """This node stood still until now: what it has not heard meanwhile speaks against nobody."""
+        """This node was stalled until now, so missing answers do not count against its peers."""
         self._ports.count("own_stalls")
+        self._on_contact_changed()
         self.detector.on_own_stall(now_ms)
+
+    def _on_contact_changed(self) -> None:
+        self.contact_changed_ms, self.steady_since = self._ports.clock.wall_ms(), 0
 
     def names(self, numbers: list[int]) -> list[str]:
         names = self._view.names

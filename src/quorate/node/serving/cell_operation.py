@@ -4,9 +4,9 @@ At most one write of a key is under way here. Requests that arrive meanwhile wai
 counter costs one record for many commands.
 
 A reply depends on the old value, and the coordinator may have missed an acknowledged write without knowing it. So it
-reads the other replicas first. Increments skip that round trip, and so do assignments and DEL at the first replica:
-replicas that know more say so when they store the write, and a second round completes it
-(`core.causality.missed_writes`).
+reads the other replicas first. Increments of a key that it keeps writing skip that round trip, and so do assignments
+and DEL at the first replica: replicas that know more report it when they store the write, and a second round completes
+it (`core.causality.missed_writes`).
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
-from quorate.core.causality.missed_writes import FirstEvent, Reply, need_no_read, replies_of
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.changes import DELETE, EXCHANGE, Change
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
@@ -30,7 +30,7 @@ from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Ed
 from quorate.core.pages.excerpts import Excerpt, RecordWrite
 from quorate.core.pages.layout import is_paged
 from quorate.core.record import Record, encode_record, record_of_peer
-from quorate.core.store import Failure, GetResult, PutResult, counter_context
+from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
@@ -66,6 +66,7 @@ class CellOperation:
         "_read_records",
         "_requests",
         "_settled",
+        "_usual_coordinator",
     )
 
     def __init__(
@@ -88,6 +89,8 @@ class CellOperation:
         self._read_failure: Failure | None = None
         self._read_records: list[Record] = []
         """What a fallback has read from others. A replica stores it."""
+        self._usual_coordinator = 0
+        """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._lasting = -1
         """The digest of a record that W nodes hold."""
 
@@ -115,16 +118,15 @@ class CellOperation:
         if isinstance(plan, Failure):
             self._fail(plan)
             return
-        rules = Rules(bucket.ttl_ms, coordinator.view.level)
         has_read = self._settled or self._read_failure is not None
         is_first = placement.replicas[0] == coordinator.ports.number
+        self._usual_coordinator = 0 if is_first else coordinator.cell_coordinator(placement)
         # After a failed read, the second round is the only way to learn what was missed.
-        completes = rules.level > 1 and need_no_read(self._changes, is_first or has_read)
+        completes = coordinator.view.level > 1 and need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
             self._read(bucket, placement)
             return
-        rules.apart_since_ms = coordinator.peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
-        rules.last_write_wins = bucket.last_write_wins
+        rules = self._rules(bucket, placement)
         try:
             found = self._with(coordinator.held(key, placement, plan), self._read_records)
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
@@ -146,9 +148,16 @@ class CellOperation:
                 return
             record, marker, digest = found
             if record is None or self._lasting == digest:
-                self._answer(PutResult(context_of(record, key_hash(key)), 0))
+                self._answer(PutResult(written_context(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _rules(self, bucket: BucketView, placement: Placement) -> Rules:
+        peers = self._coordinator.peers
+        rules = Rules(bucket.ttl_ms, self._coordinator.view.level)
+        rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
+        rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
+        return rules
 
     def _refusal(self, error: StorageError | CallerError) -> Failure:
         if isinstance(error, CallerError):
@@ -190,7 +199,7 @@ class CellOperation:
             key,
             body,
             NO_PREVIOUS if self._held else replaced,
-            PutResult(counter_context(record, key_hash(key)), len(record.siblings)),
+            PutResult(written_context(record, key_hash(key)), len(record.siblings)),
             self._w(),
             self._left_ms(),
             strict,
@@ -198,6 +207,7 @@ class CellOperation:
             home or coordinator.ports.number,
         )
         operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
+        operation.cell_coordinator = self._usual_coordinator
         if not self._settled:
             operation.flags |= FLAG_CHANGES_CELLS
             operation.uncertain_copies = int(coordinator.filling.may_lack_writes(key))
@@ -231,8 +241,8 @@ class CellOperation:
         """
         if self._removes_nothing(found[0]):
             return None, 0
-        if is_paged(found[0]) and self._changes[0] == DELETE and not self._settled and self._read_failure is None:
-            return None, 0  # A second round would have to read every page.
+        if not self._settled and self._read_failure is None and self._needs_read(found[0]):
+            return None, 0
         storage = self._coordinator.storage
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
@@ -245,6 +255,22 @@ class CellOperation:
         if completes and not any_refused:
             self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
         return record, marker
+
+    def _needs_read(self, record: Record | None) -> bool:
+        """True if changes that could skip the read must not, because the key may hold another type than `record`.
+
+        In a healthy cluster, a write that replaces cells reaches their coordinator before it is acknowledged. That does
+        not hold for a key without cells, or after a failure.
+        """
+        if self._changes[0] == DELETE:
+            return is_paged(record)  # A second round would have to read every page.
+        coordinator, peers = self._coordinator, self._coordinator.peers
+        if not peers.steady_since:
+            peers.steady_since = coordinator.storage.new_versions.time_after(0)
+        writer = last_writer(record, peers.steady_since)
+        if not writer or self._usual_coordinator:
+            return True
+        return writer != peers.own_number and coordinator.view.is_near(writer)
 
     def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
         coordinator, changes = self._coordinator, [change for changes in self._changes for change in changes]
@@ -271,10 +297,7 @@ class CellOperation:
             found = (found[0] and own, found[1], found[2])
         known = self._with(found, [first.sent, *held])
         write, marker = self._begin_write(known, rules)
-        replies = first.complete(write.cells, self._changes, held, rules)
-        if replies is None:
-            return None, 0
-        self._note(replies)
+        self._note(first.complete(write.cells, self._changes, held, rules))
         record = write.result() if excerpt is None else excerpt.whole(write.cells.result(), known[0] or first.sent)
         return self._with_stored_pages(record), marker
 
@@ -286,7 +309,7 @@ class CellOperation:
                 one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
                 any_refused = True
             else:
-                one.outcome = reply
+                one.outcome = Failure("unknown", _MISSED) if reply is None else reply
         return any_refused
 
     def _removes_nothing(self, record: Record | None) -> bool:

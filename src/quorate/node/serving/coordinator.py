@@ -77,10 +77,18 @@ def _changes_cells(request: GetRequest | PutRequest) -> bool:
     return bool(request.changes) and not request.condition
 
 
-def _is_plain_over_cells(request: PutRequest, record: Record) -> bool:
-    """True if `request` does no more than SET or DEL, and `record` holds a counter or a collection."""
-    if not record.cells or not has_names(record.cells):
-        return False
+def _has_marks(request: PutRequest) -> bool:
+    context = request.context
+    return context is not None and bool(context.marks)
+
+
+def _holds_cells(record: Record | None) -> bool:
+    """True if `record` holds a counter or a collection."""
+    return record is not None and has_names(record.cells)
+
+
+def _is_plain(request: PutRequest) -> bool:
+    """True if `request` does no more than SET or DEL."""
     return request.context is None and not request.operation and not request.content_type
 
 
@@ -253,7 +261,7 @@ class Coordinator:
         other. Two coordinators would each need a second round for nearly every change. A DEL of something else is often
         one of many, and is done here.
 
-        `caught_up`: it is a repeat, and this node has read the other replicas for it (`repeats`).
+        `caught_up`: this node has read the other replicas for it (`repeats.needs_read`).
         """
         traffic = self.load.traffic
         if not remaining_ms:  # The node that a client has asked counts the request.
@@ -399,7 +407,7 @@ class Coordinator:
             reply(self.lacks_replica(placement))
         elif request.changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
-        elif request.repeated and not caught_up and repeats.needs_read(request, placement):
+        elif (request.repeated or _has_marks(request)) and not caught_up and repeats.needs_read(request, placement):
             then = partial(self._put_caught_up, request, reply)
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
         else:
@@ -418,7 +426,6 @@ class Coordinator:
         witnesses: Witnesses | None,
     ) -> None:
         """Write a value or a tombstone in an always-writable bucket."""
-        operation_id = request.operation
         strict = bucket.is_strict(placement) or request.strict
         plan = self.plan(bucket, placement, w, strict)
         if isinstance(plan, Failure):
@@ -426,10 +433,10 @@ class Coordinator:
             return
         try:
             found = self.held(key, placement, plan)
-            if found[0] is not None and first is None and _is_plain_over_cells(request, found[0]):
+            if first is None and _holds_cells(found[0]) and _is_plain(request):
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
-            earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if operation_id else None
+            earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
             if isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return
@@ -453,9 +460,15 @@ class Coordinator:
             operation.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
             operation.uncertain_copies = int(self.filling.may_lack_writes(key))
             operation.witnesses = witnesses
-        if operation_id and not home:
-            self.storage.records.recent.note(key, operation_id, request.value, request.delete)
+        operation.cell_coordinator = self.cell_coordinator(placement) if _holds_cells(found[0]) else 0
+        if request.operation and not home:
+            self.storage.records.recent.note(key, request.operation, request.value, request.delete)
         self.store_and_send(operation, home, marker, found[2])
+
+    def cell_coordinator(self, placement: Placement) -> int:
+        """The other replica that may change cells without reading first; 0: there is none."""
+        first = self.peers.in_order(placement.replicas)[:1]
+        return first[0] if first and first[0] != self.ports.number else 0
 
     def _put_caught_up(self, request: PutRequest, reply: PutReply, left_ms: int | Failure) -> None:
         if isinstance(left_ms, Failure):

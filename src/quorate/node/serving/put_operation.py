@@ -65,6 +65,7 @@ class PutOperation(PutTally):
         "again",
         "body",
         "bucket",
+        "cell_coordinator",
         "committed",
         "contested",
         "coordinator",
@@ -134,8 +135,8 @@ class PutOperation(PutTally):
         """Does the second round, if that is another one than of puts."""
         self.uncertain_copies = 0  # How many of the nodes that hold the record may lack what it was to replace.
         self.witnesses: Witnesses | None = None  # Of a removal: the replicas that must store it.
-        self.waits = False
-        """W nodes hold the record, and it waits for those who know what it was to replace, or for other regions."""
+        self.cell_coordinator = 0  # Of the cells that this put replaces. The reply waits for it, unless it is slow.
+        self.waits = False  # W nodes hold the record, and the reply waits for certain replicas or for other regions.
         # Regions that have to confirm it before it is acknowledged, and those of them that get it later.
         self.far_awaited, self.far_missing = len(placement.far) if bucket.every_region else 0, 0
         self.again: PutOperation | None = None  # What it was begun again as, while its commit was under way.
@@ -274,7 +275,9 @@ class PutOperation(PutTally):
         return [(member, self.outcomes.asked_ms(member)) for member in self.awaited if member != me and self.sent]
 
     def on_silent(self, member: int) -> None:
-        """A write is not sent anywhere else for that: the rest of W is on its way, and the home may be back soon."""
+        """A write is not sent anywhere else for that: the rest of W is on its way, and the replica may return soon."""
+        if member == self.cell_coordinator:
+            self.cell_coordinator = 0
         if self.waits:
             self._act_on(WAIT)
 
@@ -290,6 +293,8 @@ class PutOperation(PutTally):
                 if member in self.placement.homes and not self.decided:
                     self._ask_fallback(member, paid=False)
             coordinator.peers.requests.remind(self.id, self.timeout_ms - waited_ms)
+            if self.cell_coordinator:
+                self.on_silent(self.cell_coordinator)
             return
         for member in slow:
             self.uncovered.append(self._home_of(member))
@@ -345,6 +350,8 @@ class PutOperation(PutTally):
         if verdict == SUCCEED or self.waits:
             unseen = self.witnesses is not None and not self.witnesses.suffice()
             self.waits = (unseen or self.uncertain_copies > 0) and self._others_know(even_suspected=unseen)
+            if self.cell_coordinator and self.cell_coordinator in self.awaited:
+                self.waits = True
             if self.waits:
                 return
             if self.contested and not unseen:

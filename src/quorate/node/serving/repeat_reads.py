@@ -1,4 +1,5 @@
-"""Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`)."""
+"""Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`), or has all the
+totals that a partial context has seen (`core.sums`)."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import Wait, run, together
 from quorate.node.serving.get_operation import GetOperation
-from quorate.node.serving.repeats import is_within_call
+from quorate.node.serving.repeats import is_repeat, is_within_call
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ async def _catch_up(
 ) -> int | Failure:
     clock, version = coordinator.ports.clock, coordinator.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
-    optional = is_within_call(request)
+    optional = not is_repeat(request) or is_within_call(request)
     # Replicas are silent in the first moment of a partition. The write then needs most of its time for fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(coordinator, bucket, placement, key, read_ms)]

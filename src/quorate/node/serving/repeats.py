@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.dotted_version_vectors import context_after
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, shows
 from quorate.core.record import encode_record
+from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
-from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
+from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult, put_context
 from quorate.node.storage.new_versions import Coordinated
 from quorate.node.storage.records import Previous
 from quorate.node.view import Placement
@@ -31,8 +31,15 @@ _CALL_MS_MIN: Final = 2_000
 
 
 def needs_read(request: PutRequest, placement: Placement) -> bool:
-    """True if this node must read the others (`repeat_reads`) before it judges the repeat `request`."""
-    return request.operation != 0 and request.age_ms != FIRST_ATTEMPT and placement.coordinates
+    """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
+    counters that the context lacks."""
+    if not placement.coordinates:
+        return False
+    return is_repeat(request) or (request.context is not None and PARTIAL in request.context.marks)
+
+
+def is_repeat(request: PutRequest) -> bool:
+    return request.repeated and request.operation != 0 and request.age_ms != FIRST_ATTEMPT
 
 
 def judge(
@@ -44,7 +51,7 @@ def judge(
         if record is None:
             return Failure("unknown", FORGOTTEN)
         seen = {} if request.context is None else request.context.clock
-        result = PutResult(context_after(record, seen, None, key_hash(key)), len(record.siblings))
+        result = PutResult(put_context(record, seen, None, key_hash(key)), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if not request.repeated or shows(record, request.operation):
         return None

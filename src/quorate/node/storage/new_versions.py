@@ -20,7 +20,6 @@ from quorate.core.causality.cell_events import Rules, writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
     as_blind,
-    context_after,
     context_of,
     has_ended,
     join_contexts,
@@ -51,8 +50,8 @@ from quorate.core.record import (
     decode_record,
     encode_record,
 )
-from quorate.core.store import PutRequest, PutResult
-from quorate.core.sums import counter_marks, lacks_totals, with_marks
+from quorate.core.store import PutRequest, PutResult, put_context
+from quorate.core.sums import lacks_totals, resets_in, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
 from quorate.node.view import ClusterView
@@ -67,8 +66,8 @@ FirstRound = tuple[bytes, Context]
 _COUNTER_MAX: Final = 1 << 62
 """Above this, an actor's events may not have numbers enough."""
 _NO_TOTALS: Final = (
-    "a counter of this large collection has changed since the context was read, and its increments would count twice; "
-    "read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+    "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
+    "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 
@@ -84,7 +83,7 @@ def _result_beside_others(
             "replace them"
         )
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
-    return PutResult(replace(context_after(new, replaced, own, name), marks=counter_marks(new.cells)), count)
+    return PutResult(put_context(new, replaced, own, name), count)
 
 
 class NewVersions:
@@ -130,16 +129,16 @@ class NewVersions:
             if has_ended(record, operation):
                 if not request.repeated:
                     raise CallerError(ENDED)
-                context = context_after(record, seen.clock if seen is not None else {}, None, name)
+                context = put_context(record, seen.clock if seen is not None else {}, None, name)
                 return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
-        if seen is not None and record is not None and record.cells and lacks_totals(record.cells, seen):
-            raise CallerError(_NO_TOTALS)
+        has_cells = record is not None and bool(record.cells)
+        if seen is not None and (has_cells or seen.marks):
+            self._refuse_inexact(record, seen)
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
-            now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
-            level = self._view.level
+            now_ms, level = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0, self._view.level
             kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
             if seen is None and level > 1:
                 kind = as_blind(kind)
@@ -156,8 +155,13 @@ class NewVersions:
             expiry_ms,
             operation,
             request.repeated,
-            seen.clock if last_write_wins and seen is not None and record is not None and record.cells else None,
+            seen.clock if last_write_wins and seen is not None and has_cells else None,
         )
+
+    def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
+        """Feature level 1 has no marks, so a refusal would not help there."""
+        if writes_level_2(record, self._view.level) and lacks_totals(record, seen):
+            raise CallerError(_NO_TOTALS)
 
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
@@ -173,7 +177,10 @@ class NewVersions:
             event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
-        context = context_of(record, name) if seen is None else context_after(record, seen.clock, done, name)
+        if seen is None and not record.cells:
+            context = context_of(record, name)
+        else:
+            context = put_context(record, {} if seen is None else seen.clock, done, name)
         return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, replaces_all
 
     def _add(
@@ -269,7 +276,7 @@ class NewVersions:
                 return made[0], made[1], made[2], NO_PREVIOUS, False
         if last_write_wins:
             new = resolve_last_write_wins(new)
-        seen = replace(seen, clock=before_each(kept, seen.clock), marks=counter_marks(new.cells))
+        seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells))
         return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:

@@ -9,7 +9,7 @@ import pytest
 from quorate.core.cells import EXPIRY, SET, SORTED_SET, score_of
 from quorate.core.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
 from quorate.core.record import Record, decode_record
-from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.store import Failure, PutRequest
 from tests.unit.node.serving.test_cells import TIMEOUT_MS, add, assert_equal_copies, change, held, increment, remove
 from tests.unit.small_cluster import SmallCluster
 
@@ -118,7 +118,7 @@ def test_an_increment_that_arrives_before_the_value_it_was_added_to(gap_ms: int)
     cluster.delay_ms.clear()
     cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
-    assert results[0].outcomes == (6,) and isinstance(results[1], PutResult)
+    assert sorted(result.outcomes for result in results) == [(), (6,)]
     assert [held(cluster, node) for node in cluster.nodes] == [b"6"] * 3
 
 

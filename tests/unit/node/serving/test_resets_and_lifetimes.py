@@ -9,7 +9,6 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.sums import CONTEXT_SUMS_MAX
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -173,17 +172,6 @@ def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not(
     assert cluster.call(cluster.second, read) == expected
 
 
-def test_a_write_that_a_stale_coordinator_takes_back_does_not_restart_the_buckets_ttl() -> None:
-    cluster = Cluster("strict=true", "ttl=100")
-    cluster.muted.add(cluster.first)
-    cluster.part(cluster.first)
-    expires = cluster.call(cluster.second, "INCR b:k; wait 500; PEXPIRETIME b:k")
-    cluster.muted.clear()
-    cluster.heal(introduced=True)
-    assert str(cluster.call(cluster.first, "SADD b:k a")).startswith("WRONGTYPE")
-    assert cluster.call(cluster.second, "wait 1000; PEXPIRETIME b:k") == expires
-
-
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; RENAME b:c b:k"])
 def test_a_string_that_feature_level_1_stored_without_expiry_stays_permanent(conflicts: str, edit: str) -> None:
@@ -272,14 +260,3 @@ def test_a_delete_with_a_context_resets_the_counters_of_a_collection(conflicts: 
     cluster = Cluster(f"conflicts={conflicts}")
     context, _ = cluster.call(cluster.second, f"{add.format(120)}; KV.GET b:k")
     assert cluster.call(cluster.second, f"{add.format(3)}; KV.DEL b:k CTX {context.decode()}; {read}") == b"3"
-
-
-@pytest.mark.parametrize("fields", [CONTEXT_SUMS_MAX + 1, 2_000])
-def test_a_context_that_cannot_carry_the_totals_of_a_changed_collection_is_refused(fields: int) -> None:
-    cluster = Cluster()
-    cluster.call(cluster.first, "HSET b:k " + " ".join(f"f{number} v" for number in range(fields)))
-    context, _ = cluster.call(cluster.first, "HINCRBY b:k a 120; KV.GET b:k")
-    assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context.decode()}"), Exception)
-    assert cluster.call(cluster.first, "HGET b:k a") == b"123"
-    context, _ = cluster.call(cluster.first, "KV.GET b:k")
-    assert cluster.call(cluster.first, f"KV.DEL b:k CTX {context.decode()}; EXISTS b:k") == 0

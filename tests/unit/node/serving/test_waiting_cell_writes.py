@@ -16,6 +16,7 @@ from tests.unit.small_cluster import SmallCluster
 
 def test_a_write_that_waits_for_another_is_answered_within_its_own_time() -> None:
     cluster = SmallCluster()
+    change(cluster, 1, increment(0), key=b"c")  # The next increments need no read.
     cluster.muted |= {2, 3}
     answers: dict[int, Any] = {}
     for timeout_ms in (300, 2_000, 600, 100):

@@ -1,0 +1,81 @@
+"""A write with a context resets exactly the increments that were read, even if their totals do not fit into a token."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.sums import CONTEXT_SUMS_MAX
+from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
+
+# Each makes a hash whose context cannot carry the total of the field `a`, which is 120.
+HASHES = {
+    "large": "HINCRBY b:k a 120; HSET b:k " + " ".join(f"f{number} v" for number in range(CONTEXT_SUMS_MAX + 1)),
+    "paged": "HINCRBY b:k a 120; HSET b:k " + " ".join(f"f{number} v" for number in range(300)),
+    "long names": "HINCRBY b:k a 120; " + "; ".join(f"HINCRBY b:k {str(number) * 900} 1" for number in range(9)),
+}
+each_hash = pytest.mark.parametrize("commands", HASHES.values(), ids=HASHES)
+
+
+def read_context(cluster: Cluster, commands: str) -> str:
+    return str(cluster.call(cluster.first, f"{commands}; KV.GET b:k")[0].decode())
+
+
+@each_hash
+def test_the_write_is_refused_if_a_counter_has_grown_since_the_read(commands: str) -> None:
+    cluster = Cluster()
+    context = read_context(cluster, commands)
+    assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"), Exception)
+    assert cluster.call(cluster.first, "HGET b:k a") == b"123"
+    assert cluster.call(cluster.first, f"KV.DEL b:k CTX {cluster.context()}; EXISTS b:k") == 0
+
+
+def test_it_is_also_refused_if_the_collection_has_shrunk() -> None:
+    cluster = Cluster()
+    context = read_context(cluster, HASHES["large"])
+    cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))
+    assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"), Exception)
+
+
+@each_hash
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_an_increment_on_the_other_side_of_a_partition_adds_only_itself(commands: str, conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.on_both_sides(f"KV.DEL b:k CTX {read_context(cluster, commands)}", "HINCRBY b:k a 3")
+    assert cluster.call(cluster.second, "HGETALL b:k") == [b"a", b"3"]
+
+
+@each_hash
+def test_a_coordinator_that_has_missed_increments_fetches_their_total(commands: str) -> None:
+    cluster = Cluster()
+    cluster.muted.add(cluster.second)
+    context = read_context(cluster, commands)
+    cluster.muted.clear()
+    cluster.cut(cluster.first, cluster.second)
+    cluster.cut(cluster.fallback, cluster.second)
+    cluster.on_both_sides(f"KV.DEL b:k CTX {context}", "HINCRBY b:k a 3")
+    assert cluster.call(cluster.second, "HGETALL b:k") == [b"a", b"3"]
+
+
+@each_hash
+def test_a_coordinator_that_cannot_fetch_the_total_refuses(commands: str) -> None:
+    cluster = Cluster()
+    cluster.part(cluster.second, cluster.fallback)
+    context = read_context(cluster, commands)
+    assert isinstance(cluster.call(cluster.second, f"KV.DEL b:k CTX {context}"), Exception)
+    cluster.call(cluster.first, "HINCRBY b:k a 3")
+    cluster.heal()
+    assert cluster.call(cluster.second, "wait 5000; HGET b:k a") == b"123"
+
+
+def test_the_context_of_a_deleted_hash_carries_its_resets() -> None:
+    cluster = Cluster("w=1", "r=1")
+    third = cluster.preference_list(b"k")[0][2]
+    cluster.call(cluster.first, "HINCRBY b:k a 120")
+    cluster.part(cluster.first)
+    cluster.part(third)
+    context = cluster.call(cluster.second, "DEL b:k; KV.GET b:k")[0].decode()
+    cluster.kill(cluster.second)
+    cluster.call(third, f"KV.PUT b:k text CTX {context}")
+    cluster.call(cluster.first, "wait 10; HINCRBY b:k a 3")
+    cluster.heal()
+    assert cluster.call(third, "wait 5000; HGET b:k a") == b"3"
