@@ -13,6 +13,9 @@ class FakeTransactions:
     def __init__(self, store: FakeStore) -> None:
         self._store = store
 
+    def can_guess(self) -> bool:
+        return False
+
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult], None]) -> None:
         results: list[Any] = []
         for write in request.writes:

@@ -35,6 +35,9 @@ class Client:
     def send_multi(self, commands: Commands) -> None:
         self.send(["MULTI"], *commands, ["EXEC"])
 
+    def hang_up(self) -> None:
+        self._connection.connection_lost(ConnectionResetError())
+
     def has_reply(self) -> bool:
         return not self._connection.pending and bool(self._transport.written)
 
@@ -91,9 +94,8 @@ class TransactionCluster(MembershipCluster):
         """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
-        committer._coordinator = SimpleNamespace(
-            put=put, view=coordinator.view, ports=coordinator.ports, peers=coordinator.peers
-        )
+        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "deliveries")}
+        committer._coordinator = SimpleNamespace(put=put, **parts)
 
     def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
         """Kill the coordinator of a transaction just before that step."""

@@ -61,7 +61,7 @@ _REQUESTS: Final = (
     ("Pipeline", f"{limits.PIPELINE_REQUESTS_MAX} requests in flight", "Further commands wait in the socket."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
     ("Attempts to put back an undelivered element", _time(limits.ABANDONED_POP_MS_MAX),
-     "If a blocked pop's client has left. The node then logs `could not put back an element`."),
+     "If a blocked pop's client has left. The node then logs `could not put back`."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
      f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from quorate.core.causality.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.version_vectors import descends
 from quorate.core.changes import ALWAYS, Outcomes
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import has_expired, lives
 from quorate.core.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
 from quorate.core.pages.page_set import PageSet
@@ -37,9 +37,11 @@ from quorate.core.transactions import (
     DISCARD,
     FORGET,
     GUARD,
+    NO_VERSION,
     OPEN,
     PREPARE,
     RESERVE,
+    RULES_LEVEL,
     WRITE,
 )
 
@@ -188,6 +190,8 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
     elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
         # While replicas collect a tombstone, it can vanish and return. A new one rules out the expected version.
         value.advance()
+    elif expected != NO_VERSION and not descends(clock, expected):
+        value.advance()  # The expected version may be a guess of a proposal that is decided later.
     return ABORTED
 
 
@@ -231,7 +235,7 @@ def _as_prepared(
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
 
-    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, FEATURE_LEVEL_MAX, *paging)
+    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, RULES_LEVEL, *paging)
 
 
 def _trial_event(record: Record | None) -> tuple[Actor, int]:

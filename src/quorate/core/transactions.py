@@ -37,11 +37,16 @@ APPLY: Final = 7
 DISCARD: Final = 8
 FORGET: Final = 9
 RESERVE: Final = 10
-"""Wait for a turn at the key (`node.transactions.gate`), and read it."""
+"""Wait for a turn at the key (`node.transactions.gate`), and read it. With `w=1`, a guess is enough."""
 RELEASE: Final = 11
 """Give up the turn."""
 WRITE: Final = 12
 """An ordinary put that uses the turn."""
+
+RULES_LEVEL: Final = 2
+"""The feature level of the rules for a transaction's writes. Later ones could store what older nodes cannot read."""
+NO_VERSION: Final = {1: 1}
+"""No key has it: member 0 does not exist."""
 
 # Verdicts, as the only outcome of `CHECK`, `ABORT` and `CONCLUDE`.
 OPEN: Final = 0
@@ -59,17 +64,24 @@ def needs_lasting_marks(step: Step | None) -> bool:
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
 
+def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
+    """Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on."""
+    conditional = [write for write in writes if write.condition]
+    return min(conditional, key=lambda write: (write.delivery is None, write.bucket, write.key))
+
+
 class CommitRequest(NamedTuple):
     writes: Sequence[PutRequest]
-    """One for each key. At least one has the condition `IF_UNCHANGED`. Those without it replace whatever is there."""
+    """One for each key. At least one has the condition `IF_UNCHANGED`. Those without it replace whatever is there.
+
+    If one has a `delivery`, it is the primary, and its receipt shows the outcome for longer than the mark does.
+    """
     reads: Mapping[KeyName, Context]
     """Other keys, which must still be as they were read."""
     ticket: int = 0
     """Of the turns that the transaction has reserved."""
     waited_ms: int = 0
     """Since its first attempt. Other transactions are that much more patient with it."""
-    resolve_ms: int = 0
-    """How long to keep asking for the verdict if the commit gets no answer, if that is longer than usual."""
 
 
 class CommitResult(NamedTuple):
@@ -77,6 +89,8 @@ class CommitResult(NamedTuple):
     """False: nothing was written, and another attempt may succeed."""
     outcomes: Sequence[Outcomes] = ()
     """Of the first change of each write but the primary's."""
+    refused: Sequence[KeyName] = ()
+    """The keys that had changed or were taken, as far as that is known."""
 
 
 class Watch(Protocol):
@@ -99,7 +113,17 @@ class Transactions(Protocol):
         """Write all keys or none, at one moment between the call and the reply."""
         ...
 
-    def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
+    def can_guess(self) -> bool:
+        """True if a commit may be based on guesses (`node.transactions.guesses`)."""
+        ...
+
+    def guess(self, key: KeyName) -> GetResult | None:
+        """This node's own copy, which may be outdated or undecided. None: use a get."""
+        ...
+
+    def reserve(
+        self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
+    ) -> None:
         """Read a key, and hold back other writers until this ticket writes it, or for `lease_ms`.
 
         The lowest ticket goes first. None: it has failed, and a plain get tells why.
@@ -112,6 +136,14 @@ class Transactions(Protocol):
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         """`request` with a delivery, so that repeats count as one write (`core.receipts`), and what ends them."""
+        ...
+
+    def inquiry(self, labelled: PutRequest) -> PutRequest:
+        """A put that is `done` if `labelled` was, and otherwise stops it. For another try, pass the last inquiry."""
+        ...
+
+    def receipts_last_ms(self) -> int:
+        """After this time, a receipt may have been collected with the tombstone that holds it."""
         ...
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

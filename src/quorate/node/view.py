@@ -211,6 +211,9 @@ class ClusterView:
         self._placements: dict[Scheme, list[Placement]] = {}
         self.drained_version = 0
         """No transaction needs a register that was dropped up to this ring version (`healing.dropped_buckets`)."""
+        self.conflicts_version = 0
+        """The latest ring version in which this node has seen a bucket enter or leave `conflicts=none`."""
+        self._kinds: dict[bytes, bool] = {}
         self.take_over(metadata)
 
     def _still_placed(self, ring: StagedRing) -> dict[Scheme, list[Placement]]:
@@ -264,8 +267,16 @@ class ClusterView:
             changes = view.properties.conflicts != metadata.buckets.properties(name).conflicts
             if changes and self.converting in (name, DEFAULTS):
                 view.begin_conversion(quorums[name])
+        self._note_kinds()
         self.has_registers = any(view.serialised for view in self._views.values())
         """Is there a bucket without conflicts?"""
+
+    def _note_kinds(self) -> None:
+        usual = self._default_view.serialised
+        kinds = {name: view.serialised for name, view in self._views.items() if view.serialised != usual}
+        kinds[DEFAULTS] = usual
+        if self.converting is not None or kinds != self._kinds:
+            self.conflicts_version, self._kinds = self.version, kinds
 
     def listed(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> list[BucketView]:
         """The views whose replicas list the keys of `bucket`: its own, or one of each kind for `ALL_BUCKETS`.

@@ -8,6 +8,8 @@ before an element is removed, and again just before the reply is written. In the
 TCP does not distinguish a half close from a close, so a half close also ends the command, with a null reply. As in
 Redis, the commands behind one that had to wait are then dropped. Once a reply is written to the socket it counts as
 delivered: the protocol has no acknowledgements.
+
+An element is put back only if its pop is known to be done (`data.transactions.doubts`), so it is never delivered twice.
 """
 
 from __future__ import annotations
@@ -25,10 +27,9 @@ from quorate.api.resp.liveness import keep_alive
 from quorate.core import limits
 from quorate.core.record_types import Context
 from quorate.core.store import Failure
-from quorate.core.users import EVERYTHING
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.session import Operation
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.waiting import POLL_MS, Line, Timer
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 _WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")
+_IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 _AGAIN: Final = Failure("overloaded", "another client's pop has written another key; retry", [], 10)
 """At feature level 1, two keys cannot change together. If the second write failed, the first element would be lost."""
 _BACKLOG: Final = replies.error(
@@ -50,8 +52,8 @@ class Taken(NamedTuple):
     """The result of an attempt that ends the command."""
 
     reply: bytes
-    undo: Callable[[Call, bool], Operation[Failure | None]] | None = None
-    """Puts back what was taken. Its second argument is false if the attempt's outcome is unknown."""
+    undo: Callable[[Session], Operation[Failure | None]] | None = None
+    """Puts back what was taken."""
 
 
 class Request(NamedTuple):
@@ -141,7 +143,7 @@ class BlockedClient:
             self._end_attempt()
             self._finish(reply)
         else:
-            self._put_back(certain=True)
+            self._put_back()
 
     def _may_deliver(self) -> bool:
         connection = self._connection
@@ -161,10 +163,15 @@ class BlockedClient:
         return not self._refusal
 
     def _keeps_resolving(self) -> bool:
-        """Only this node can save an element that no client will receive, so it tries for much longer."""
+        """The client waits no longer. Only this node can save the element, so it keeps trying after the reply."""
         server = self._server
         in_time = server.clock.monotonic_ms() - self._busy_since_ms < limits.ABANDONED_POP_MS_MAX
-        return in_time and server.pops_in_flight <= limits.ABANDONED_POPS_MAX and not self._may_deliver()
+        if self._taken is None or not in_time or server.pops_in_flight > limits.ABANDONED_POPS_MAX:
+            return False
+        if self._may_deliver():
+            self._refusal = replies.failure(_IN_DOUBT)
+        self._finish(self._refusal)
+        return True
 
     def _attempt(self, keys: list[Key]) -> None:
         self._busy, self._busy_since_ms = True, self._server.clock.monotonic_ms()
@@ -189,7 +196,10 @@ class BlockedClient:
         return taken
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
-        if isinstance(result, Taken):
+        if isinstance(result, Taken) and self._refusal:
+            self._leave_lines()
+            self._put_back()
+        elif isinstance(result, Taken):
             self._leave_lines()
             self._reply = result.reply
             self._call.hold(len(result.reply))
@@ -198,8 +208,7 @@ class BlockedClient:
             else:
                 self.hand_over()
         elif result is not None and result.kind == "unknown" and self._taken and not self._may_deliver():
-            self._leave_lines()
-            self._put_back(certain=False)  # No client would learn that an element may be gone.
+            self._on_put_back(result)  # If the pop was not done, putting its element back would repeat it.
         elif result is not None:
             self._end_attempt()
             self._on_failure(result)
@@ -246,19 +255,18 @@ class BlockedClient:
         self._timed_out = True
         self.advance()
 
-    def _put_back(self, certain: bool) -> None:
+    def _put_back(self) -> None:
         if self._taken is None or self._taken.undo is None:
             self._on_put_back(None)
             return
-        call = self._call.fork()
-        call.account = EVERYTHING  # The user may have lost its rights since the pop.
-        call.resolve_ms, call.keeps_resolving = limits.PUT_BACK_MS_MAX, self._keeps_resolving
-        call.run(self._taken.undo(call, certain), self._on_put_back)
+        session = Session(self._server.database)  # The command may have ended, or its user may have lost its rights.
+        session.resolve_ms, session.keeps_resolving = limits.PUT_BACK_MS_MAX, self._keeps_resolving
+        session.run(self._taken.undo(session), self._on_put_back)
 
     def _on_put_back(self, failure: Failure | None) -> None:
         if failure is not None:
             log.error(
-                "could not put back what %s took from %r for the client at %s: %s",
+                "could not put back what %s may have taken from %r for the client at %s: %s",
                 self._command.name.upper(),
                 b" ".join(self._command.keys(self._arguments))[:128].decode(errors="backslashreplace"),
                 self._connection.address,
@@ -280,6 +288,8 @@ class BlockedClient:
 
     def _finish(self, reply: bytes) -> None:
         connection = self._connection
+        if self._call.pending not in connection.blocked:
+            return
         self._leave_lines()
         for timer in (self._deadline, self._retry):
             if timer is not None:

@@ -10,25 +10,30 @@ not checked. If a later write fails, the first stays, and the outcome is unknown
 
 from __future__ import annotations
 
+from quorate.core.record import Context
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.transactions import CommitResult
 from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.workspace import Workspace
 
 
-async def commit(session: Session, attempts: Attempts, workspace: Workspace) -> PutResult | CommitResult:
-    """If the result is not `done`, nothing was written."""
-    result = await _write(session, attempts, workspace)
+async def commit(
+    session: Session, attempts: Attempts, workspace: Workspace, writes: list[PutRequest]
+) -> PutResult | CommitResult:
+    """`writes` are those of the workspace. If the result is not `done`, nothing was written."""
+    result = await _write(session, attempts, writes, workspace.versions())
     if result.done:
         for effect in workspace.after_commit:
             effect()
     return result
 
 
-async def _write(session: Session, attempts: Attempts, workspace: Workspace) -> PutResult | CommitResult:
-    writes, reads = workspace.writes(), workspace.versions()
+async def _write(
+    session: Session, attempts: Attempts, writes: list[PutRequest], reads: dict[Key, Context]
+) -> PutResult | CommitResult:
     if attempts.transactions is None:
         return await _one_by_one(session, writes) if writes else CommitResult(True)
     if not writes:

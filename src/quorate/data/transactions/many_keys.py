@@ -95,7 +95,7 @@ async def _until_done(
         require(session.account, need, bucket)
     inner = session.fork()
     inner.account = EVERYTHING
-    attempts = Attempts(inner, session.database.clock.monotonic_ms())
+    attempts = Attempts(inner, session.database.clock.monotonic_ms(), guesses=need is Need.WRITE)
 
     async def repeat() -> T:
         while True:

@@ -8,19 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial, wraps
-from math import inf
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.core import limits, steps
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
-from quorate.core.store import Failure, GetResult, PutResult
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.transactions import CommitResult
 from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
-from quorate.data.transactions.attempts import Attempts, UnresolvedPut
+from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.commit import commit
+from quorate.data.transactions.doubts import Doubt
 from quorate.data.transactions.workspace import Fetched, Workspace
 
 T = TypeVar("T")
@@ -30,6 +31,7 @@ P = ParamSpec("P")
 INTERLEAVED: Final = "other clients could write in between"
 """Why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
+_ASK_LATE_AFTER_MS: Final = 1_000
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -99,6 +101,10 @@ def read_modify_write(
     return decorated
 
 
+_Ran = tuple[Workspace, list[Any], list[PutRequest]]
+"""The workspace, the outcome of each body, and the writes."""
+
+
 class _Transaction(NamedTuple):
     session: Session
     body: Callable[[Any], Operation[Any]]
@@ -146,9 +152,11 @@ class _Batch:
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
         self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
-        self._attempts = Attempts(self._session, self._began_ms)
+        self._attempts = Attempts(self._session, self._began_ms, guesses=True)
         try:
             return await self._session.outcome(self._attempt_until_committed())
+        except WatchedKeyChanged as changed:
+            return [changed]
         except Exception:  # A bug must not leave the keys locked.
             self._finish(_BUG)
             raise
@@ -156,44 +164,61 @@ class _Batch:
     async def _attempt_until_committed(self) -> list[Any]:
         """The outcome of each transaction."""
         attempts, reads = self._attempts, None
-        if self._is_contended():
+        if any(map(self._is_contended, self._keys)):
             attempts.take_ticket()
         while True:
             attempts.begin()
             reads = reads or await self._read()
-            if not all(is_same_version(reads[key].context, seen) for key, seen in self._watched.items()):
-                return [WatchedKeyChanged()]
-            workspace, outcomes = await self._run_with_pages(reads)
-            reads = None
-            if workspace.missing_keys or workspace.missing_listings:
-                await self._supply(workspace)
+            ran, reads = await self._run_checked(reads), None
+            if ran is None:
                 continue
+            workspace, outcomes, writes = ran
             written_ms = self._database.clock.monotonic_ms()
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
-            result = await commit(self._session, attempts, workspace)
+            result = await commit(self._session, attempts, workspace, writes)
             if attempts.transactions is None and isinstance(result, PutResult) and len(self._keys) == 1:
                 reads = None if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.
                 if result.done:
                     self._choose_pause(result, attempts.lost_races > 0, written_ms)
             if result.done:
                 return outcomes
-            self._note_contention()
+            self._note_contention((result.refused if isinstance(result, CommitResult) else ()) or workspace.versions())
             await attempts.lose_race()
 
-    def _is_contended(self) -> bool:
-        """Then an attempt without a ticket would probably be wasted."""
-        contended, now_ms = self._database.contended, self._database.clock.monotonic_ms()
-        return bool(self._keys) and now_ms - contended.get(self._keys[0], -inf) < limits.COURTESY_MS
+    async def _run_checked(self, reads: dict[Key, GetResult]) -> _Ran | None:
+        """Run the bodies. None: begin again. Guesses count only if a commit will check them, or a majority has them."""
+        attempts = self._attempts
+        try:
+            if not all(is_same_version(reads[key].context, seen) for key, seen in self._watched.items()):
+                raise WatchedKeyChanged
+            workspace, outcomes = await self._run_with_pages(reads)
+            if workspace.missing_keys or workspace.missing_listings:
+                await self._supply(workspace)
+                return None
+            writes = workspace.writes()
+        except (WatchedKeyChanged, Failed, CallerError):
+            if not attempts.has_guessed:
+                raise
+        else:
+            if writes or not attempts.has_guessed or await attempts.confirm(workspace.versions()):
+                return workspace, outcomes, writes
+        attempts.stop_guessing()
+        return None
 
-    def _note_contention(self) -> None:
+    def _is_contended(self, key: Key) -> bool:
+        """Then an attempt that does not reserve the key would probably be wasted."""
+        lost_ms = self._database.contended.get(key)
+        return lost_ms is not None and self._database.clock.monotonic_ms() - lost_ms < limits.COURTESY_MS
+
+    def _note_contention(self, keys: Iterable[Key]) -> None:
         contended = self._database.contended
         if len(contended) >= limits.COURTESY_KEYS_MAX:
             contended.clear()
-        contended[self._keys[0]] = self._database.clock.monotonic_ms()
+        contended.update(dict.fromkeys(keys, self._database.clock.monotonic_ms()))
 
     async def _read(self) -> dict[Key, GetResult]:
         async def read(key: Key) -> GetResult:
-            found = await self._attempts.read(key, len(self._keys))
+            found = await self._attempts.read(key, len(self._keys), self._is_contended(key))
             self._hold(size_of(found))
             if self._held_bytes > limits.COMMAND_BYTES_MAX:
                 raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
@@ -266,8 +291,8 @@ class _Batch:
         self._hold(-self._held_bytes)
         self._attempts.end()
         try:
-            if isinstance(outcomes, Failure) and self._attempts.unresolved is not None:
-                self._resolve_late(self._attempts.unresolved, outcomes)
+            if isinstance(outcomes, Failure) and self._attempts.doubt is not None:
+                self._resolve_late(self._attempts.doubt, outcomes)
             elif not isinstance(outcomes, Failure):
                 for transaction, outcome in zip(self._transactions, outcomes, strict=True):
                     if self._session.has_written and not isinstance(outcome, Failure):
@@ -286,7 +311,7 @@ class _Batch:
             else:
                 self._unlock()
 
-    def _resolve_late(self, put: UnresolvedPut, unknown: Failure) -> None:
+    def _resolve_late(self, doubt: Doubt, unknown: Failure) -> None:
         """Transactions that need the outcome of the commit wait for it without the lock. The others end now."""
         waiting = list(zip(self._transactions, self._outcomes, strict=True))
 
@@ -298,7 +323,9 @@ class _Batch:
                     self._reply(transaction, unknown)
             return bool(waiting)
 
-        def end(failure: Failure | None) -> None:
+        def end(result: PutResult | Failure | None) -> None:
+            doubt.close()
+            failure = unknown if not isinstance(result, PutResult) else None if result.done else CONTENDED
             for effect in self._after_commit if failure is None else ():
                 effect()
             for transaction, outcome in waiting:
@@ -306,7 +333,7 @@ class _Batch:
                     transaction.session.has_written = True
                 self._reply(transaction, failure or outcome)
 
-        steps.run(put.resolve(is_wanted), end)
+        steps.run(doubt.resolve(_ASK_LATE_AFTER_MS, is_wanted), end)
 
     def _reply(self, transaction: _Transaction, outcome: Any) -> None:
         failed = isinstance(outcome, Failure | WatchedKeyChanged)

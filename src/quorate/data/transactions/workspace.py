@@ -20,7 +20,6 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.core.errors import StorageError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.limits import PAGE_FANOUT
 from quorate.core.pages.layout import is_paged, roots_of
 from quorate.core.pages.page_set import PageSet, PagesMissing
@@ -40,6 +39,7 @@ from quorate.core.store import (
     got,
     record_of,
 )
+from quorate.core.transactions import RULES_LEVEL
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
@@ -299,7 +299,7 @@ class Workspace:
         ttl_ms, pages = 1000 * self.bucket_properties(request.bucket).ttl, None
         if may_page and isinstance(request, PutRequest) and self._needs_pages(record, request):
             pages = self.pages(request.bucket, request.key)
-        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, FEATURE_LEVEL_MAX, pages, PAGE_FANOUT)
+        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, RULES_LEVEL, pages, PAGE_FANOUT)
 
     def _needs_pages(self, record: Record | None, request: PutRequest) -> bool:
         """A copy stays unpaged, which is faster, unless it may exceed the limits of unpaged collections."""

@@ -4,8 +4,8 @@ A list element returns to its place among the others. A member of a sorted set r
 added again. If the pop has emptied the key, the key gets its expiry back.
 
 Putting back is not idempotent: another client may take the element between two attempts. So its session must resolve
-unknown outcomes (`Session.resolve_ms`, `Session.keeps_resolving`). If that fails too, as it does at feature level 1,
-the next attempt looks for the element first, because a repeated job is better than a lost one.
+unknown outcomes (`Session.resolve_ms`, `Session.keeps_resolving`). If that fails, as it does at feature level 1,
+another attempt follows only while the keys are unchanged. An element is never put back twice.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Final, NamedTuple, cast
 from quorate.core.cells import LIST
 from quorate.core.changes import IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.record_types import Cell
+from quorate.core.record_types import Cell, Context
 from quorate.core.store import Failure, GetResult
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
-from quorate.data.transactions.runner import atomically, atomically_if_possible
+from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sorted_sets
 
 _RETRY_MS: Final = 200
@@ -39,19 +39,18 @@ class Elements(NamedTuple):
     expiry_ms: int
     """The key's own."""
 
-    async def put_back(self, session: Session, certain: bool) -> Failure | None:
-        """Undo `take`. Not `certain`: the outcome of `take` is unknown."""
-        return await _persistently(session, [self.key], self.restore, certain)
+    async def put_back(self, session: Session) -> Failure | None:
+        """Undo `take`."""
+        return await _persistently(session, [self.key], self.restore)
 
-    async def restore(self, session: Session, certain: bool) -> None:
+    async def restore(self, session: Session) -> None:
         key = self.key
         if 0 < self.expiry_ms <= session.now_ms():
             return
         was_empty = not (await _look(session, key)).found
         if self.kind == LIST:
             for place, (_, value) in reversed(list(zip(self.places, self.entries, strict=True))):
-                if certain or not await _has(session, key, place, value):
-                    await lists.restore(session, key, place, value, left=not self.last)
+                await lists.restore(session, key, place, value, left=not self.last)
         else:
             await sorted_sets.assign(session, key, self.entries, IF_ABSENT)
         if was_empty and self.expiry_ms >= 0:
@@ -70,15 +69,14 @@ class Moved(NamedTuple):
     def value(self) -> bytes:
         return self.taken.entries[0][1]
 
-    async def put_back(self, session: Session, certain: bool) -> Failure | None:
+    async def put_back(self, session: Session) -> Failure | None:
         """Undo `move`, unless another client has taken the element from the target."""
-        return await _persistently(session, [self.taken.key, self.target], self._move_back, certain)
+        return await _persistently(session, [self.taken.key, self.target], self._move_back)
 
-    async def _move_back(self, session: Session, certain: bool) -> None:
-        # In doubt, the cell may be another client's. The element is in one of the two lists in any case.
-        if certain and await _has(session, self.target, self.place, self.value):
+    async def _move_back(self, session: Session) -> None:
+        if await _has(session, self.target, self.place, self.value):
             await cells.change(session, self.target, [Change(REMOVE, self.place)])
-            await self.taken.restore(session, True)
+            await self.taken.restore(session)
 
 
 async def holds(session: Session, key: Key, kind: bytes) -> bool:
@@ -133,20 +131,28 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
 
 
 async def _persistently(
-    session: Session, keys: list[Key], undo: Callable[[Session, bool], Operation[None]], certain: bool
+    session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]
 ) -> Failure | None:
     """Retries for `PUT_BACK_MS_MAX`, and then while the session keeps resolving. Returns the last failure."""
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
+    seen: dict[Key, Context] = {}
+    unknown: Failure | None = None
 
     async def body(inside: Session) -> None:
-        await undo(inside, certain)
+        assert inside.workspace is not None, "this is the body of a transaction"
+        seen.update({key: inside.workspace.reads[key].context for key in keys})
+        await undo(inside)
 
     while True:
-        failure = await session.outcome(atomically(session, keys, body))
+        try:
+            # Of two writes that expect the same versions, at most one is done.
+            failure = await session.outcome(atomically(session, keys, body, dict(seen) if unknown else None))
+        except WatchedKeyChanged:
+            return unknown
         if failure is None or failure.kind in ("caller", "wrong type"):
             return failure
         if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
             return failure
-        certain = certain and failure.kind != "unknown"
+        unknown = failure if failure.kind == "unknown" else unknown
         await session.pause(_RETRY_MS)

@@ -45,7 +45,7 @@ from quorate.core.registers import (
 )
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Failure, FailureKind, PutRequest
-from quorate.core.transactions import is_ordinary, needs_lasting_marks
+from quorate.core.transactions import RESERVE, is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
@@ -83,6 +83,16 @@ def _surely_writes(request: PutRequest) -> bool:
     if not is_ordinary(request.step):
         return False
     return request.repeated or not (request.condition or request.changes or request.delete)
+
+
+def _takes_guess(one: WaitingRequest) -> bool:
+    request = one.request
+    return (
+        isinstance(request, PutRequest)
+        and request.step is not None
+        and request.step.action == RESERVE
+        and request.w == 1
+    )
 
 
 class RegisterOperation:
@@ -383,7 +393,10 @@ class RegisterOperation:
         goes_on = ballot == NO_BALLOT and not decided  # Then nothing can have come between.
         if ballot == NO_BALLOT:  # It goes on in its round, or has only looked.
             if not value.changed:
-                self._ask(NO_BALLOT)
+                if all(_takes_guess(one) for one in self._requests):
+                    self._answer()
+                else:
+                    self._ask(NO_BALLOT)
                 return
             if base is not self._held.register or not (goes_on or self._goes_on()):
                 self._prepare()

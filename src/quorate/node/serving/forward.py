@@ -22,6 +22,7 @@ import msgspec
 from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.transactions import is_ordinary
 from quorate.node.serving.claims import is_claim
 from quorate.node.view import Placement
 
@@ -182,7 +183,9 @@ class ForwardOperation:
         return (has_stopped and self._has_delivery()) or self.coordinator.load.retries.take()
 
     def _has_delivery(self) -> bool:
-        return isinstance(self.request, PutRequest) and self.request.delivery is not None
+        """A commit is not repeated here: an intent or a turn can refuse it before its receipt is read."""
+        request = self.request
+        return isinstance(request, PutRequest) and request.delivery is not None and is_ordinary(request.step)
 
     def _is_next_proposer(self) -> bool:
         """True if the other nodes will send their repeats here. Two proposers would outbid each other."""

@@ -6,13 +6,15 @@ It never waits for another transaction. If a key is taken, it discards its own i
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.core import limits
 from quorate.core.changes import IF_UNCHANGED, Outcomes
-from quorate.core.record_types import Intent, KeyName, Step
+from quorate.core.keyspace import bucket_name
+from quorate.core.record_types import Context, Intent, KeyName, Step
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
 from quorate.core.transactions import (
     ABORTED,
@@ -23,24 +25,29 @@ from quorate.core.transactions import (
     DISCARD,
     FORGET,
     GUARD,
+    NO_VERSION,
     PREPARE,
     RELEASE,
     RESERVE,
     CommitRequest,
     CommitResult,
     Watch,
+    primary_of,
 )
 from quorate.node.peers.steps import pause, run, together
 from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.live_buckets import is_refusal
 from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.guesses import guess
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
 
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
-_FORGET_AFTER_MS: Final = 50
+_FORGET_AFTER_MS: Final = 1_000
 """Until then, the next commit at the same primary removes the mark without a write of its own."""
+_ATTEMPTS_PER_PUT: Final = 1 << 10
+"""More than the node makes by itself while it forwards one put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
 
 
@@ -50,6 +57,7 @@ class Committer:
     def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
         self._coordinator = coordinator
         self._backup_pause = backup_pause
+        self._guess = partial(guess, coordinator)
         self.watches = Watches(coordinator)
         self._finished: dict[KeyName, list[int]] = {}
         """Primary → the transactions whose marks are no longer needed."""
@@ -65,9 +73,17 @@ class Committer:
         commit = _Commit(self._coordinator, request, self._distance_ms())
         run(self._backup_pause.outside(lambda: self._run(commit, reply)), _ignore)
 
-    def reserve(self, key: KeyName, ticket: int, lease_ms: int, reply: Callable[[GetResult | None], None]) -> None:
+    def can_guess(self) -> bool:
+        return self._coordinator.view.level >= 3  # Older nodes give a verdict as if every version were decided.
+
+    def guess(self, key: KeyName) -> GetResult | None:
+        return self._guess(self._live(key))
+
+    def reserve(
+        self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
+    ) -> None:
         step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), limits.INTENT_WAIT_MS_MAX))
-        request = PutRequest(*self._live(key), timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
+        request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
         self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
@@ -75,7 +91,8 @@ class Committer:
 
     def _live(self, key: KeyName) -> KeyName:
         """Intents and marks name stored buckets, so they stay valid when a bucket is deleted or replaced."""
-        return self._coordinator.view.bucket_generations.live(key[0]), key[1]
+        view = self._coordinator.view
+        return (view.bucket_generations.live(key[0]), key[1]) if view.has_bucket_generations else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         coordinator = self._coordinator
@@ -84,6 +101,18 @@ class Committer:
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = coordinator.deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
+
+    def inquiry(self, labelled: PutRequest) -> PutRequest:
+        view, delivery = self._coordinator.view, labelled.delivery
+        assert delivery is not None, "it has a label"
+        # Only a change of `conflicts` drops receipts, and every member takes part in that.
+        version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
+        delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
+        never = Context(NO_VERSION)
+        return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
+
+    def receipts_last_ms(self) -> int:
+        return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch:
         return self.watches.open(key, wake)
@@ -98,8 +127,8 @@ class Committer:
         if result is None:
             finished = self._finished.get(intent.primary, [])[: limits.COMMIT_MARKS_MAX]
             result = await commit.decide(tuple(finished))
-            if isinstance(result, CommitResult) and result.done and intent.primary in self._finished:
-                self._finished[intent.primary] = [one for one in self._finished[intent.primary] if one not in finished]
+            if finished and isinstance(result, CommitResult) and result.done:
+                self._on_forgotten(intent.primary, finished)
         if isinstance(result, Failure) and result.kind == "unknown":
             reply(result)  # `recovery` finishes it.
             return
@@ -116,18 +145,28 @@ class Committer:
 
     def _forget_later(self, intent: Intent) -> None:
         primary = intent.primary
-
-        async def forget() -> None:
-            finished = tuple(self._finished.pop(primary))
-            if finished:
-                await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=finished)))
-
-        if primary not in self._finished:
-            later = self._coordinator.ports.scheduler.call_later
-            later(_FORGET_AFTER_MS, lambda: run(self._backup_pause.outside(forget), _ignore))
+        is_first = primary not in self._finished
         waiting = self._finished.setdefault(primary, [])
         if len(waiting) < limits.COMMIT_MARKS_MAX:
             waiting.append(intent.transaction)
+
+        async def forget() -> None:
+            await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=tuple(waiting))))
+
+        def on_time() -> None:
+            if self._finished.get(primary) is waiting:
+                del self._finished[primary]
+                run(self._backup_pause.outside(forget), _ignore)
+
+        if is_first:
+            self._coordinator.ports.scheduler.call_later(_FORGET_AFTER_MS, on_time)
+
+    def _on_forgotten(self, primary: KeyName, transactions: list[int]) -> None:
+        """A commit has removed the marks of these transactions."""
+        waiting = self._finished.get(primary, [])
+        waiting[:] = [one for one in waiting if one not in transactions]
+        if not waiting:
+            self._finished.pop(primary, None)
 
 
 class _Commit:
@@ -139,8 +178,7 @@ class _Commit:
         self._outcomes: list[Outcomes] = []
         self._ring_version = coordinator.view.version
         self._since_began = _stopwatch(coordinator)
-        # Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on.
-        self._primary = primary = min([write for write in request.writes if write.condition], key=_name)
+        self._primary = primary = primary_of(request.writes)
         assert primary.context is not None, "the primary was read"
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
@@ -170,8 +208,8 @@ class _Commit:
             for answer in answers:
                 if isinstance(answer, Failure) and answer.kind != "unknown":
                     return _AGAIN if is_refusal(answer) else answer
-            if not all(isinstance(answer, PutResult) and answer.done for answer in answers):
-                return _AGAIN
+            if not all(map(_is_done, answers)):
+                return _refused([put for put, answer in zip(chunk, answers, strict=True) if not _is_done(answer)])
         return None
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
@@ -186,10 +224,10 @@ class _Commit:
         since_sent = _stopwatch(self._coordinator)
         answer: Answer = await send(self._coordinator, replace(self._primary, step=step))
         if isinstance(answer, PutResult):
-            return CommitResult(True, self._outcomes) if answer.done else _AGAIN
+            return CommitResult(True, self._outcomes) if answer.done else _refused([self._primary])
         if answer.kind != "unknown":
             return _AGAIN if is_refusal(answer) else answer
-        while since_sent() < max(limits.ISOLATED_MS_MAX, self._request.resolve_ms):
+        while since_sent() < limits.ISOLATED_MS_MAX:
             verdict = await ask_primary(self._coordinator, self.intent, CONCLUDE)
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)
@@ -208,6 +246,14 @@ def _stopwatch(coordinator: Coordinator) -> Callable[[], float]:
     clock = coordinator.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
+
+
+def _is_done(answer: Answer) -> bool:
+    return isinstance(answer, PutResult) and answer.done
+
+
+def _refused(puts: list[PutRequest]) -> CommitResult:
+    return CommitResult(False, refused=[(bucket_name(put.bucket), put.key) for put in puts])
 
 
 def _name(request: PutRequest) -> KeyName:

@@ -17,7 +17,7 @@ from quorate.core.intents import Blocked
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record_types import CommitMark, Intent, KeyName, Pending, Step
 from quorate.core.store import PutRequest
-from quorate.core.transactions import ABORT, ABORTED, APPLY, CHECK, COMMITTED, DISCARD, FORGET, OPEN
+from quorate.core.transactions import ABORT, ABORTED, APPLY, CHECK, COMMITTED, DISCARD, FORGET, NO_VERSION, OPEN
 from quorate.node.peers.steps import Wait, pause, run, together
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.transactions.backup_pause import BackupPause
@@ -27,8 +27,6 @@ LOOK_INTERVAL_MS: Final = 1_000
 _ASK_AFTER_MS: Final = 4
 """A healthy coordinator usually resolves its intent before that."""
 _ASK_INTERVAL_MS_MAX: Final = 50
-_NO_VERSION: Final = {1: 1}
-"""No key has it: member 0 does not exist."""
 
 
 class Recovery:
@@ -57,7 +55,7 @@ class Recovery:
 
         async def resolve() -> bool:
             for mark in marks:
-                intent = Intent(mark.transaction, self._ports.number, _name(key), _NO_VERSION)
+                intent = Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION)
                 verdict = await self._verdict(intent, CHECK)
                 if verdict is None or not await send_to_all(self._coordinator, mark.keys, _resolution(intent, verdict)):
                     return False
@@ -155,7 +153,7 @@ class Recovery:
 
     async def _remove_mark(self, key: bytes, mark: CommitMark) -> bool:
         """The mark in this node's copy may be a proposal that has lost, so the primary is asked first."""
-        verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), _NO_VERSION), CHECK)
+        verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
         if verdict != COMMITTED:
             return verdict is not None
         if not await send_to_all(self._coordinator, mark.keys, Step(APPLY, mark.transaction)):

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.core import limits
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.store import Failure, PutRequest
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, SHOP, user
@@ -56,7 +57,7 @@ def on_first_write(
     def watched(request: PutRequest, reply: Callable[[Any], None]) -> None:
         writes.append(request)
         if len(writes) == 1:
-            then()
+            clients.cluster.world.at(0, then)
         elif left and (planned := left.pop(0)):
             failure, done = planned
             put(request, lambda _: reply(failure)) if done else reply(failure)
@@ -107,9 +108,12 @@ def test_the_last_element_returns_with_the_expiry_of_its_key(monkeypatch: pytest
     assert producer.together(("LRANGE", KEY, 0, -1), ("PEXPIRETIME", KEY)) == [[b"job"], expiry]
 
 
+@pytest.mark.parametrize("level", [1, FEATURE_LEVEL_MAX])
 @pytest.mark.parametrize("kind, done", [("unavailable", False), ("unknown", False), ("unknown", True)])
-def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    clients = Clients(3)
+def test_putting_back_survives_a_failed_write(
+    kind: Any, done: bool, level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = Clients(3, level=level)
     worker, producer = worker_of(clients), clients.client(2)
     producer.call("RPUSH", KEY, "job", "job")
     on_first_write(clients, monkeypatch, worker.connection.eof_received, (Failure(kind, "no quorum"), done))
@@ -118,14 +122,14 @@ def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch
     assert producer.call("LRANGE", KEY, 0, -1) == [b"job", b"job"]
 
 
-@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize(("node", "level"), [(1, 1), (2, 2), *[(node, FEATURE_LEVEL_MAX) for node in (1, 2, 3)]])
 @pytest.mark.parametrize("pop", ["blpop", "bzpopmin"])
 @pytest.mark.parametrize("lost", [1, 2], ids=["pop", "put back"])
 def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcome_is_unknown(
-    node: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
+    node: int, level: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The pop that seems lost was not done, and the put-back that seems lost was done."""
-    clients = Clients(3)
+    clients = Clients(3, level=level)
     worker, other = clients.client(node), clients.client(node % 3 + 1)
     other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
     put, writes = clients.cluster.nodes[node].put, list[PutRequest]()

@@ -151,11 +151,9 @@ class _GroupRead:
     def _deliver(self, stream: Stream) -> groups.Delivery | None:
         return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
 
-    async def _put_back(
-        self, deliveries: list[tuple[Key, groups.Delivery]], session: Session, certain: bool
-    ) -> Failure | None:
-        """If this fails, or the delivery is in doubt, the entries stay pending, and other consumers can claim them."""
-        for key, delivery in deliveries if certain else []:
+    async def _put_back(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:
+        """If this fails, the entries stay pending, and other consumers can claim them."""
+        for key, delivery in deliveries:
             take_back = partial(groups.take_back, name=self.group, delivery=delivery)
             if failure := await session.outcome(access.update(session, key, take_back)):
                 return failure

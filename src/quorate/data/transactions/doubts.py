@@ -1,0 +1,46 @@
+"""Finds out whether a commit that got no answer was done.
+
+The commit has a label, and leaves a receipt in its register (`core.receipts`). An *inquiry* is a write with the same
+label and a condition that never holds. It gets the commit's reply if there is a receipt. Otherwise it leaves a receipt
+of its own, which stops the commit if that is still on its way.
+
+Rejected: repeating the commit. A pop could then take an element long after its client has left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.core import receipts
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.data.database import Database
+from quorate.data.session import Session
+
+
+class Doubt:
+    """A labelled commit with an unknown outcome. Its receipt stays until `close` is called."""
+
+    def __init__(
+        self, database: Database, labelled: PutRequest, sent_ms: float, close: Callable[[], None], failure: Failure
+    ) -> None:
+        self._database = database
+        self._request = labelled
+        self._sent_ms = sent_ms
+        self.close = close
+        self.failure = failure
+
+    async def resolve(self, interval_ms: int, is_wanted: Callable[[], bool]) -> PutResult | Failure | None:
+        """Ask while `is_wanted`. A failure: the outcome can never be known. None: it is not known yet."""
+        transactions = self._database.store.transactions()
+        assert transactions is not None, "labels need feature level 2"
+        session = Session(self._database)  # The command that began the commit may end first.
+        while is_wanted():
+            await session.pause(interval_ms)
+            self._request = transactions.inquiry(self._request)
+            result = await session.outcome(session.put(self._request))
+            if isinstance(result, PutResult):
+                age_ms = self._database.clock.monotonic_ms() - self._sent_ms
+                return result if result.done or age_ms < transactions.receipts_last_ms() else self.failure
+            if result.kind in ("caller", "wrong type") or receipts.is_final(result):
+                return self.failure
+        return None

@@ -1,0 +1,104 @@
+"""A blocking pop whose node is cut off during its write neither repeats nor loses the element."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core import limits
+from quorate.core.store import Failure, PutRequest
+from quorate.core.transactions import COMMIT
+from tests.unit.transaction_cluster import Client, TransactionCluster
+
+KEY = "b:jobs"
+ONE_KEY = ("BLPOP", KEY, 0)
+TWO_KEYS = ("BLPOP", "b:empty", KEY, 0)
+MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
+
+
+class Outage:
+    """Node 1 gets no answer to its next commit, and to no write after it until `end`."""
+
+    def __init__(self, cluster: TransactionCluster, done: bool) -> None:
+        self._put = cluster.nodes[1].put
+        self._done = done
+        self._ended = False
+        self.commit: PutRequest | None = None
+        cluster.nodes[1].put = self._send
+        cluster.send_steps_by(1, self._send)
+
+    def _send(self, request: PutRequest, reply: Any) -> None:
+        failure = Failure("unknown", "no answer")
+        if self._ended or (self.commit is None and request.step is not None and request.step.action != COMMIT):
+            self._put(request, reply)
+        elif self.commit is None and self._done:
+            self.commit = request
+            self._put(request, lambda _: reply(failure))
+        else:
+            self.commit = self.commit or request
+            reply(failure)
+
+    def end(self) -> None:
+        self._ended = True
+
+
+def begin(pop: tuple[Any, ...], done: bool) -> tuple[TransactionCluster, Client, Outage]:
+    cluster = TransactionCluster()
+    cluster.client(2).call("RPUSH", KEY, "job")
+    worker, outage = cluster.client(1), Outage(cluster, done)
+    worker.send(pop)
+    cluster.run_until(lambda: outage.commit is not None)
+    return cluster, worker, outage
+
+
+@pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS, MOVE])
+@pytest.mark.parametrize("done", [False, True])
+def test_the_element_goes_to_one_other_client_although_marks_are_gone_and_the_ring_has_changed(
+    pop: tuple[Any, ...], done: bool
+) -> None:
+    cluster, worker, outage = begin(pop, done)
+    other = cluster.client(2)
+    worker.hang_up()
+    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    assert not cluster.pending()
+    version = cluster.nodes[1].view.version
+    for ttl in (100, 200, 300):
+        other.call("KV.BUCKET", "other", f"ttl={ttl}")
+    cluster.run_until(lambda: cluster.nodes[1].view.version >= version + 3)
+    delivered = [other.call("LPOP", KEY)]
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    delivered += [other.call("LPOP", key) for key in (KEY, KEY, "b:work")]
+    assert delivered == ([None, b"job", None, None] if done else [b"job", None, None, None])
+
+
+@pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS])
+def test_a_write_that_arrives_after_its_client_has_left_takes_nothing(pop: tuple[Any, ...]) -> None:
+    cluster, worker, outage = begin(pop, done=False)
+    worker.hang_up()
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    cluster.call(lambda reply: cluster.nodes[1].put(outage.commit, reply))
+    assert cluster.client(2).call("LRANGE", KEY, 0, -1) == [b"job"]
+
+
+def test_an_element_returns_after_its_client_has_got_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 500)
+    cluster, worker, outage = begin(ONE_KEY, done=True)
+    assert str(worker.reply()).startswith("UNKNOWN")
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    assert worker.call("LRANGE", KEY, 0, -1) == [b"job"]
+
+
+def test_a_node_that_gives_up_does_not_repeat_the_element(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 500)
+    monkeypatch.setattr(limits, "ABANDONED_POP_MS_MAX", 1_000)
+    cluster, worker, outage = begin(ONE_KEY, done=False)
+    worker.hang_up()
+    assert cluster.client(2).call("LPOP", KEY) == b"job"
+    cluster.world.run(1_800)
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    assert cluster.client(2).call("LLEN", KEY) == 0
