@@ -1,10 +1,11 @@
 """How soon a blocked worker has its job, and the jobs a second of Celery and RQ, on Quorate and on Redis.
 
-    python benchmarks/job_queues.py [--rounds 3] [--jobs 500] [--wakes 500]
+    python benchmarks/job_queues.py [--rounds 3] [--jobs 200] [--wakes 500]
 
 Three nodes (rocksdb, conflicts=none), and a Redis that syncs its log once a second. On Quorate, each of three workers
 uses another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a
-change in the machine's speed affects both alike. Prints the medians.
+change in the machine's speed affects both alike. Prints the medians. In each round, RQ runs `--jobs` jobs, and
+Celery five times as many.
 """
 
 from __future__ import annotations
@@ -21,15 +22,18 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from local_nodes import cpu_s, free_base_port, running, say
-from redis import Connection, Redis
+from redis import Connection
 
 sys.path.append(str(Path(__file__).parents[1]))
 
 from tests.foreign.job_queues import PROGRAMS, JobQueue
 
-QUEUES = {"Celery": "celery_jobs.py", "RQ": "rq_jobs.py"}
+QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1)}
+"""Each program, and the factor for its number of jobs."""
 BLOCKS_S = 0.01
 """Time for a pop to begin waiting."""
+SETTLES_S = 1.2
+"""Time for the nodes to remove the marks of the last transactions."""
 
 
 @contextmanager
@@ -69,28 +73,30 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
     return times_ms
 
 
-def run_jobs(program: str, ports: list[int], jobs: int, pids: list[int]) -> tuple[float, float]:
-    """Jobs a second, from the first that is added until the last has run, and the processor ms of `pids` for each."""
+@contextmanager
+def workers(program: str, ports: list[int]) -> Iterator[JobQueue]:
     command = [sys.executable, str(PROGRAMS / program)]
     with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
         queue.warm_up(len(set(ports)))
-        time.sleep(2)  # With one port, the warm-up shows only one worker.
-        began_s, used_s = time.perf_counter(), sum(map(cpu_s, pids))
-        queue.add(jobs)
-        queue.wait_for_jobs()
-        rate = jobs / (time.perf_counter() - began_s)
-        job_ms = 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
+        yield queue
         if queue.errors():
             raise SystemExit(queue.logs())
-    with Redis("127.0.0.1", ports[0]) as client:
-        client.flushdb()
-    return rate, job_ms
+
+
+def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]:
+    """Jobs a second, from the first that is added until the last has run, and the processor ms of `pids` for each."""
+    began_s, used_s = time.perf_counter(), sum(map(cpu_s, pids))
+    queue.add(jobs)
+    queue.wait_for_jobs()
+    rate = jobs / (time.perf_counter() - began_s)
+    time.sleep(SETTLES_S)
+    return rate, 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--jobs", type=int, default=500)
+    parser.add_argument("--jobs", type=int, default=200)
     parser.add_argument("--wakes", type=int, default=500)
     options = parser.parse_args()
     with (
@@ -106,14 +112,13 @@ def main() -> None:
         for name, ports in servers.items():
             cuts = statistics.quantiles(wake_times_ms(ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
-        for title, program in QUEUES.items():
-            rounds = [
-                (
-                    *run_jobs(program, quorate, options.jobs, pids),
-                    run_jobs(program, servers["Redis"], options.jobs, [])[0],
-                )
-                for _ in range(options.rounds)
-            ]
+        for title, (program, factor) in QUEUES.items():
+            jobs = factor * options.jobs
+            # With one port, the warm-up shows only one worker. The others start while those for Quorate do.
+            with workers(program, servers["Redis"]) as on_redis, workers(program, quorate) as on_quorate:
+                rounds = [
+                    (*run_jobs(on_quorate, jobs, pids), run_jobs(on_redis, jobs, [])[0]) for _ in range(options.rounds)
+                ]
             ours, job_ms, theirs = map(statistics.median, zip(*rounds, strict=True))
             say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")
             say(f"{title}: the nodes use {job_ms:.1f} ms of processor time for each job")
