@@ -2,64 +2,44 @@
 
 from __future__ import annotations
 
-import re
-import time
+import sys
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-from redis import Redis, ResponseError
+from redis import Redis
 
-from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from quorate.cli.nodes.local_cluster import LocalCluster
+from tests.conftest import EVENT_TIMEOUT_S, QUORATE, Cluster, NodeProcess, plan_on_free_ports
 from tests.foreign.job_queues import JobQueue
-from tests.patience import succeeded
 
 JOBS = 12
-ATTEMPTS = 3
-_STALLED = re.compile(r"\b(UNKNOWN|UNAVAILABLE|OVERLOADED|TimeoutError)\b")
+_PATIENT_NODE = [sys.executable, str(Path(__file__).with_name("patient_node.py"))]
 
 
-class TimedOut(AssertionError):
-    """Requests have timed out in every attempt, as they do on a very busy machine."""
+class _PatientCluster(Cluster):
+    """Its requests outlast a stall of the machine. Queues do not repeat a command that has timed out."""
+
+    def __init__(self, plan: LocalCluster) -> None:
+        super().__init__(plan)
+        for member in self.members:
+            command = [*_PATIENT_NODE, *plan.start_command(member)[len(QUORATE) :]]
+            self._nodes[member.number] = NodeProcess(command, self.node(member.number).log_path)
 
 
-def check(make_cluster: MakeCluster, folder: Path, command: Sequence[str | Path], key: str) -> None:
-    """On a machine so busy that a request times out, the cluster is not healthy. Then it tries again."""
-    for attempt in range(1, ATTEMPTS + 1):
-        cluster = make_cluster(4)
-        _refuse_conflicts(cluster)
-        ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
-        victim = ports.index(_proposer_port(cluster, key))
-        (folder / str(attempt)).mkdir()
-        with closing(JobQueue(command, ports[:victim] + ports[victim + 1 :], folder / str(attempt))) as queue:
-            try:
+def check(folder: Path, command: Sequence[str | Path], key: str) -> None:
+    """`key` is that of the queue."""
+    with closing(
+        _PatientCluster(plan_on_free_ports(folder / "data", nodes=4, partitions=64, conflicts="none"))
+    ) as cluster:
+        try:
+            cluster.start()
+            ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
+            victim = ports.index(_proposer_port(cluster, key))
+            with closing(JobQueue(command, ports[:victim] + ports[victim + 1 :], folder)) as queue:
                 _run_jobs(queue, cluster, victim + 1)
-            except AssertionError as error:
-                if not _STALLED.search(queue.logs() + "".join(queue.failures)):
-                    raise
-                if attempt == ATTEMPTS:
-                    raise TimedOut(str(error)) from error
-                cluster.close()
-            else:
-                return
-
-
-def _refuse_conflicts(cluster: Cluster) -> None:
-    """Returns when every node accepts the commands of a queue."""
-    succeeded(cluster, "bucket", "set", "--defaults", "conflicts=none")
-    ends_s = time.monotonic() + EVENT_TIMEOUT_S
-    for address in cluster.addresses:
-        with Redis.from_url(f"redis://{address}", socket_timeout=EVENT_TIMEOUT_S) as client:
-            while not _pushes(client):
-                assert time.monotonic() < ends_s, f"{address} refuses lists"
-                time.sleep(0.05)
-
-
-def _pushes(client: Redis) -> bool:
-    try:
-        return bool(client.rpush("probe", "x"))
-    except ResponseError:
-        return False
+        finally:
+            sys.stderr.write(cluster.logs())
 
 
 def _run_jobs(queue: JobQueue, cluster: Cluster, victim: int) -> None:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import MakeCluster
 from tests.foreign.installing import installed
 from tests.foreign.job_queue_check import check
 from tests.foreign.job_queues import PROGRAMS
@@ -17,21 +16,21 @@ pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 
 @pytest.mark.needs("npm")
-def test_bullmq(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_bullmq(tmp_path: Path) -> None:
     # Node.js looks for modules beside the program.
     program = shutil.copy(PROGRAMS / "bullmq_jobs.mjs", installed("bullmq@6.9.0 ioredis@5.11.1", for_node=True))
-    check(make_cluster, tmp_path, ["node", program], "bull:jobs:wait")
+    check(tmp_path, ["node", program], "bull:jobs:wait")
 
 
 @pytest.mark.needs("sidekiq")
-def test_sidekiq(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    check(make_cluster, tmp_path, ["ruby", PROGRAMS / "sidekiq_jobs.rb"], "queue:default")
+def test_sidekiq(tmp_path: Path) -> None:
+    check(tmp_path, ["ruby", PROGRAMS / "sidekiq_jobs.rb"], "queue:default")
 
 
 @pytest.mark.needs("mvn", "java")
-def test_redisson(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_redisson(tmp_path: Path) -> None:
     libraries = tmp_path / "classpath"
     fetch = ["mvn", "-q", "-B", "-f", str(PROGRAMS), "dependency:build-classpath", f"-Dmdep.outputFile={libraries}"]
     subprocess.run(fetch, check=True, timeout=250)
     command = ["java", "-XX:TieredStopAtLevel=1", "-cp", libraries.read_text(), str(PROGRAMS / "RedissonJobs.java")]
-    check(make_cluster, tmp_path, command, "lock")
+    check(tmp_path, command, "lock")
