@@ -12,9 +12,11 @@ from typing import Any
 
 import pytest
 
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
+from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.cli.connections.link import Link
 from quorate.core.errors import QuorateError
-from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
 from tests.patience import succeeded
 from tests.unit.adapters.test_salvage import harm
 
@@ -95,3 +97,26 @@ def test_a_node_alone_keeps_the_rest_and_does_not_call_lost_keys_absent(make_clu
     until(lambda: not notice(cluster))
     with Link(cluster.address()) as link:
         until(lambda: None in [link.command("GET", name) for name in lost])
+
+
+@pytest.mark.parametrize("how", ["flip", "cut", "delete"])
+def test_a_node_alone_serves_no_older_value_until_its_lost_writes_are_accepted(
+    make_cluster: MakeCluster, how: str
+) -> None:
+    cluster = make_cluster(1)
+    store = filled(cluster)
+    cluster.node(1).start()
+    cluster.node(1).wait_for("ready")
+    with Link(cluster.address()) as link:
+        for name, value in VALUES.items():
+            until(lambda: link.command("SET", name, value))  # noqa: B023 - it is called at once
+    cluster.node(1).kill()
+    written_ns = high_water_mark_file(store).stat().st_mtime_ns
+    until(lambda: time.time_ns() > written_ns + 20_000_000)  # Times of files are coarse.
+    harm(max(store.glob("rocksdb/*.log")), how)
+    for _ in range(2):
+        done = run_cli("start", "--data", str(store.parent))
+        assert done.returncode == 1 and LOST_WRITES_NAME in done.stderr.decode()
+    (store / LOST_WRITES_NAME).unlink()
+    cluster.node(1).start()
+    until(lambda: answers(cluster) == VALUES)

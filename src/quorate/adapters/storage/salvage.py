@@ -29,6 +29,7 @@ from rocksdict import Cache, Rdict, WriteBatch
 from quorate.adapters.storage.atomic_files import replace_file, sync_directory
 from quorate.adapters.storage.failures import damaged_store, explain
 from quorate.adapters.storage.high_water_mark import read_high_water_mark
+from quorate.adapters.storage.lost_writes import log_was_changed, note_if_log_is_short, note_lost_writes
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.rocksdb_flush import flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
@@ -58,12 +59,15 @@ def prepare(store: Path) -> None:
     _swap(store)
     if _manifest_lacks_tables(store):
         raise damaged_store(store, "the end of its manifest is missing")
+    if log_was_changed(store):
+        note_if_log_is_short(store)
 
 
 def refuse_cutting_log(store: Path) -> None:
     """Raise `DamagedStore` if intact writes follow the damage in the log. RocksDB would discard them."""
     if _log_has_hole(store):
         raise damaged_store(store, "there is a damaged record in the middle of its log")
+    note_if_log_is_short(store)
 
 
 def _log_has_hole(store: Path) -> bool:
@@ -85,8 +89,9 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
     _check_room(store)
     new = store / _NEW_NAME
     shutil.rmtree(new, ignore_errors=True)
-    # The writes in a damaged part of the log may have had any keys.
-    gaps = [Gap(Space.DATA, b"", END)] if _log_has_hole(store) else []
+    if _log_has_hole(store):
+        note_lost_writes(store)
+    gaps: list[Gap] = []
     try:
         with closing(_opened(store)) as snapshot:
             check(snapshot)

@@ -3,7 +3,8 @@
 All this happens in one process. Afterwards the node is filled from the other replicas.
 
 The damaged files are kept until other replicas have made up for them. If none can, they stay until an operator deletes
-them, and until then a key that may have been lost is an error, never "not found".
+them, and until then a key that may have been lost is an error, never "not found". A damaged log may have held any key,
+so a node with keys that have no other replica does not start until an operator accepts the loss.
 
 Rejected: swapping the store under a running node. Its caches, trees, hints and votes all assume that the store does
 not change; a start already handles a store that has lost writes.
@@ -22,6 +23,7 @@ from typing import Final
 from quorate.adapters.storage.failures import open_error
 from quorate.adapters.storage.file_check import broken_files, put_back
 from quorate.adapters.storage.log_sync import Deliver
+from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.adapters.storage.salvage import DAMAGED_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
@@ -84,10 +86,21 @@ class StoreHealing:
         log.warning("rebuilt the store: %d entries were kept, and %d ranges of keys were unreadable", count, len(gaps))
 
     def begin(self, node: Node) -> None:
-        """Call before the node serves."""
+        """Call before the node serves. Raises `StartupError` if it would serve outdated values."""
+        self._check_lost_writes(node)
         damage = node.storage.records.damage
         damage.lost_ranges = [(gap.start, gap.end) for gap in kept_gaps(self._path) if gap.space == Space.DATA]
         damage.has_other_replicas = lambda key: _is_replicated(node, node.view.bucket_of(key))
+
+    def _check_lost_writes(self, node: Node) -> None:
+        note = self._path / LOST_WRITES_NAME
+        if note.exists() and not _all_are_replicated(node):
+            raise StartupError(
+                f"the log in {self._path} was damaged, and acknowledged writes are lost. Keys without another replica "
+                f"may have older values, and deleted ones may be back. To accept that, delete {note} and start again. "
+                "Then `quorate restore --merge` brings back what a backup has"
+            )
+        note.unlink(missing_ok=True)
 
     async def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
         """Report damage, and set `stopping` to have it healed. Run as a task once the node has started."""
@@ -135,8 +148,7 @@ class StoreHealing:
         if await asyncio.to_thread(self._kept.exists):
             if node.filling.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
-            buckets = [node.view.bucket(DEFAULTS), *node.view.named().values()]
-            if not refilling or node.filling.without_source or not all(_is_replicated(node, one) for one in buckets):
+            if not refilling or node.filling.without_source or not _all_are_replicated(node):
                 return (
                     "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
                     f"Restore them with `quorate restore --merge`, then delete {self._kept}"
@@ -157,6 +169,10 @@ class StoreHealing:
                 if snapshot.get(Space.META, LEDGER_KEY) is not None:
                     return
             raise StorageError("the cluster's metadata is unreadable, and there is no other member")
+
+
+def _all_are_replicated(node: Node) -> bool:
+    return all(_is_replicated(node, one) for one in (node.view.bucket(DEFAULTS), *node.view.named().values()))
 
 
 def _is_replicated(node: Node, bucket: BucketView) -> bool:

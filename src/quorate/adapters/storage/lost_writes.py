@@ -1,0 +1,51 @@
+"""The file that says that a damaged log has lost acknowledged writes.
+
+The keys of those writes are unknown, so any key may show an older value. The file stays until other replicas make up
+for the loss, or an operator accepts it by deleting the file (`server.directory.healing`).
+
+A log that ends early after the machine went down is no damage: `durability=os` allows it.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from quorate.adapters.storage.atomic_files import replace_file
+from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
+from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
+from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.core.errors import StorageError
+
+LOST_WRITES_NAME: Final = "LOST_WRITES"
+_TEXT: Final = b"This store's log was damaged, and acknowledged writes are lost. Delete this file to accept that.\n"
+
+
+def note_lost_writes(store: Path) -> None:
+    """Call before the damaged log is replaced. Raises `OSError`."""
+    replace_file(store / LOST_WRITES_NAME, _TEXT)
+
+
+def note_if_log_is_short(store: Path) -> None:
+    """For a damaged log: note the loss if the machine remembers later writes than it has. Raises `OSError`."""
+    marker, mark = read_marker(store), read_high_water_mark(store)
+    if marker is None or mark is None or marker.incarnation != mark.incarnation:
+        return
+    with suppress(StorageError), closing(Snapshot(store / DATABASE_NAME, of_node=True)) as snapshot:
+        if snapshot.sequence() < mark.sequence:
+            note_lost_writes(store)
+
+
+def log_was_changed(store: Path) -> bool:
+    """True if a log was changed or deleted after the last write, and the marker was not.
+
+    A log that was cut off looks like that of a snapshot. But restoring a snapshot changes the marker too, or nothing.
+    """
+    database = store / DATABASE_NAME
+    with suppress(OSError):
+        written_ns = high_water_mark_file(store).stat().st_mtime_ns
+        changed_ns = max(path.stat().st_mtime_ns for path in (database, *database.glob("*.log")))
+        return (store / MARKER_NAME).stat().st_ctime_ns <= written_ns < changed_ns
+    return False
