@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from quorate.cli.connections.link import Link
-from quorate.core.errors import CallerError
+from quorate.cli.recovery import restore
+from quorate.core.errors import CallerError, Unavailable
 from tests.conftest import Cluster, MakeCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -72,3 +74,27 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
         run(cluster, "restore", tmp_path / "backups", "--replace", "--bucket", "shop")
         sizes = {one["bucket"]: one["bytes"] for one in link.document("KV.SIZES")["buckets"]}
         assert set(sizes) == {"p", "shop", "later"} and sizes["shop"] > 6_000 * 50
+
+
+def test_a_client_cannot_displace_a_count_during_a_merge(
+    make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(1)
+    with Link(cluster.address()) as link:
+        link.command("KV.BUCKET", "ids", "conflicts=none")
+        link.command("INCRBY", "ids:next", 5_000)
+        run(cluster, "backup", tmp_path / "backups")
+        link.command("KV.BUCKET", "copy", "conflicts=none")
+        load = restore._load
+
+        def write_and_load(*arguments: Any) -> Any:
+            link.command("SET", "shop:a", "always writable")
+            with pytest.raises(Unavailable):
+                link.command("INCR", "copy:next", write=True)
+            return load(*arguments)
+
+        monkeypatch.setattr(restore, "_load", write_and_load)
+        arguments = [str(tmp_path / "backups"), "--merge", "--bucket", "ids", "--as", "copy"]
+        done = CliRunner().invoke(restore.restore_command, [*arguments, "--node", cluster.address()])
+        assert done.exit_code == 0, done.output
+        assert link.command("INCR", "copy:next") == 5_001

@@ -33,7 +33,7 @@ from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
-from quorate.cli.recovery.write_hold import writes_held
+from quorate.cli.recovery.write_hold import buckets_to_hold, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
@@ -66,7 +66,11 @@ RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
 @click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
 @click.option("--replace", is_flag=True, help="Replace the keys of the cluster, or of the bucket, in one step.")
 @click.option("--incomplete", is_flag=True, help="Load what is there, even if acknowledged writes may be missing.")
-@click.option("--hold-writes", is_flag=True, help="Refuse clients' writes until the end, even with --merge.")
+@click.option(
+    "--hold-writes/--no-hold-writes",
+    default=None,
+    help="Refuse clients' writes during a merge.  [default: only in conflicts=none buckets]",
+)
 @click.option(
     "--users/--no-users", default=None, help="Add the backup's users.  [default: if the whole cluster is empty]"
 )
@@ -79,7 +83,7 @@ def restore_command(
     merge: bool,
     replace: bool,
     incomplete: bool,
-    hold_writes: bool,
+    hold_writes: bool | None,
     users: bool | None,
     node: str,
     password: str | None,
@@ -90,10 +94,10 @@ def restore_command(
     SRC is a folder that `quorate backup` has written to. If each node has written to its own disk, copy these folders
     into one first. Until the restore ends, the nodes refuse writes to the buckets that it loads.
 
-    With --merge, clients can write, and later writes and deletes win: deleted keys stay deleted, unless that was longer
-    ago than `grace`. To see old values, load them under another name with --as. The cluster keeps its defaults, and
-    the bucket properties that you have set. With --replace, clients use the present keys until the backup is loaded,
-    and then see only the backup's. `quorate bucket rollback` undoes that.
+    With --merge, clients can write to always-writable buckets, and later writes and deletes win: deleted keys stay
+    deleted, unless that was longer ago than `grace`. To see old values, load them under another name with --as. The
+    cluster keeps its defaults, and the bucket properties that you have set. With --replace, clients use the present
+    keys until the backup is loaded, and then see only the backup's. `quorate bucket rollback` undoes that.
     """
     source, target = _buckets(bucket, new_name, merge and replace)
     backup = chosen_backup(folder, backup_id)
@@ -104,16 +108,18 @@ def restore_command(
     with ExitStack() as stack:
         empty = begin(target)
         if hold_writes or (empty and not (merge or replace)):
-            stack.enter_context(writes_held(members, password, target))
+            stack.enter_context(writes_held(members, password, [target]))
             empty = begin(target)  # A client may have written before the hold.
         _check_empty(empty or merge or replace, target)
         with ClusterLink(node, password) as link:
             new = filter(begin, sorted(backup.buckets))
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
+        if merge and hold_writes is None and (held := buckets_to_hold(backup, target, node, password)):
+            stack.enter_context(writes_held(members, password, held))
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
         state = _state(backup, target, node, password) if merge else {}
-        left_out = LeftOut(backup.newest.cluster(), state, resumes=hold_writes)
+        left_out = LeftOut(backup.newest.cluster(), state, resumes=bool(hold_writes))
         loader = (_replace if replace else _load)(backup, source, target, node, password, left_out)
     left_out.report()
     if empty or replace or hold_writes:
@@ -342,7 +348,7 @@ def _print(document: dict[str, Any]) -> None:
     if document["deleted_since"]:
         click.echo(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
     if document["written_since"]:
-        click.echo(f"{document['written_since']} keys were written after the backup, and keep their newer values")
+        click.echo(f"{document['written_since']} keys have been written in the cluster, and keep those values")
     if document["deleted_since"] or document["written_since"]:
         show_line("To get their old values, restore with --bucket BUCKET --as NAME.")
     if document["damaged_copies"]:

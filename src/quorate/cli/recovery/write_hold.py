@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -12,20 +12,39 @@ import click
 
 from quorate.cli.connections.link import Link
 from quorate.core.errors import CallerError, QuorateError
+from quorate.server.backups.parts import Backup
+from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 _HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
 """Short, because a node that restarts forgets its hold."""
+_BUCKETS_MAX: Final = 32
+"""Beyond this, all buckets are held."""
+
+
+def buckets_to_hold(backup: Backup, target: bytes, node: str, password: str | None) -> list[bytes]:
+    """The `conflicts=none` buckets that a merge into `target` loads. The empty name stands for all.
+
+    A merge cannot combine two values there. An INCR of a key that is not restored yet would replace the backup's count.
+    """
+    with Link(node, password) as link:
+        configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
+    names = [target] if target else sorted(backup.buckets)
+    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more. The empty name has the defaults.
+        names = [b"", *(name.encode() for name in configured)]
+    found = [name for name in names if configured.get(name.decode(errors="replace"), defaults)["conflicts"] == "none"]
+    return found if len(found) <= _BUCKETS_MAX else [b""]
 
 
 @contextmanager
-def writes_held(members: list[dict[str, Any]], password: str | None, bucket: bytes) -> Iterator[None]:
-    """Have all members refuse writes to `bucket`, or (empty) to all buckets. Raises `Unavailable`."""
+def writes_held(members: list[dict[str, Any]], password: str | None, buckets: Sequence[bytes]) -> Iterator[None]:
+    """Have all members refuse writes to `buckets`; the empty name stands for all. Raises `Unavailable`."""
     done = threading.Event()
 
     def hold(member: dict[str, Any], duration_ms: int) -> None:
         with Link(member["client_address"], password) as link:
-            link.document("KV.RESTORE", "HOLD", duration_ms, *([bucket] if bucket else []))
+            for bucket in buckets:
+                link.document("KV.RESTORE", "HOLD", duration_ms, *([bucket] if bucket else []))
 
     def renew(member: dict[str, Any]) -> None:
         while not done.wait(_RENEW_INTERVAL_S):
