@@ -316,11 +316,13 @@ class FakeStore:
         return 0
 
     def delete_buckets(
-        self, buckets: Sequence[bytes], reply: Callable[[Any], None], if_live: int | None = None
+        self, buckets: Sequence[bytes], reply: Callable[[Any], None], if_live: int | None = None, force: bool = False
     ) -> None:
         reply(Failure("caller", "this needs feature level 2: run `quorate level raise`"))
 
-    def change_bucket_generation(self, bucket: bytes, step: str, staged: int, reply: Callable[[Any], None]) -> None:
+    def change_bucket_generation(
+        self, bucket: bytes, step: str, staged: int, reply: Callable[[Any], None], force: bool = False
+    ) -> None:
         self.delete_buckets([bucket], reply)
 
     serves = True

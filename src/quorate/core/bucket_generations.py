@@ -8,7 +8,8 @@ Records are stored under the name and the id (`core.keyspace.stored_bucket`). Ev
     previous  it was live before the last swap, and a rollback returns to it
     dropped   any other: no request reaches it, and each node removes its records in the background
 
-Buckets without an entry share one, so deleting or replacing all buckets costs the same for any number of them.
+Buckets without an entry share one, so deleting or replacing all buckets costs the same for any number of them. The
+entry of a bucket that stays empty is removed in the end (`node.ring.vacant_buckets`).
 
 Rejected: a range delete (buckets share hash trees, and a node that was away would bring the records back); a time
 before which writes are void (it depends on clocks, and cannot keep two sets of keys).
@@ -20,15 +21,20 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, Final
 
 import msgspec
+from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, bucket_generation_of, bucket_name, stored_bucket
-from quorate.core.ranges import Bucket, Count
+from quorate.core.ranges import Bucket, BucketOrAll, Count, Numbers
 
 BUCKET_GENERATIONS_LEVEL: Final = 2
+LATE_WRITES_LEVEL: Final = 3
+FREEING_LEVEL: Final = 3
 ENTRIES_MAX: Final = 20_000
-"""Buckets that were deleted or loaded on their own since all were deleted together."""
+"""Buckets that were deleted or loaded on their own, and have not been freed."""
+FREED_TOGETHER_MAX: Final = 128
+RETIRED_NOTED_MAX: Final = 16
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
 
 
@@ -42,16 +48,34 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     """The ring version of the last change."""
 
 
+class Missed(msgspec.Struct, frozen=True, array_like=True):
+    """Some members were out of reach when a bucket's live bucket generation changed (`core.late_writes`)."""
+
+    time: Count
+    """The HLC time of the change."""
+    members: Numbers
+    retired: Annotated[list[Count], Meta(max_length=RETIRED_NOTED_MAX)]
+    """The bucket generations that they may take for the live one."""
+
+
 class BucketGenerations(msgspec.Struct, frozen=True):
     """In the changes, `version` is that of the ring which they lead to, and `ALL_BUCKETS` names every bucket. They
     raise `CallerError`."""
 
     shared: Entry = Entry()
-    buckets: Annotated[dict[Bucket, Entry], msgspec.Meta(max_length=ENTRIES_MAX)] = {}
+    buckets: Annotated[dict[Bucket, Entry], Meta(max_length=ENTRIES_MAX)] = {}
     changed: Count = 0
     """The ring version of the last change."""
     swapped: Count = 0
     """The ring version of the last swap or rollback."""
+    missed: Annotated[dict[BucketOrAll, Missed], Meta(max_length=2 * ENTRIES_MAX)] | UnsetType = UNSET
+    """By bucket; `ALL_BUCKETS` for the others that have no entry. This and the following are from feature level 3."""
+    closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
+    """Buckets whose entries are about to be freed. Writes to them wait."""
+    closed_at: Count | UnsetType = UNSET
+    """The ring version that closed them."""
+    freed: Count | UnsetType = UNSET
+    """The `closed_at` of the last entries that were freed. Every member had adopted that ring."""
 
     def entry(self, name: bytes) -> Entry:
         return self.buckets.get(name, self.shared)
@@ -71,7 +95,19 @@ class BucketGenerations(msgspec.Struct, frozen=True):
     def is_dropped(self, stored: bytes) -> bool:
         """An id above the entry's last change is not: it comes from a forked ring, which is about to be merged."""
         entry, number = self.entry(bucket_name(stored)), bucket_generation_of(stored)
-        return number <= entry.changed and number not in (entry.live, entry.previous, entry.staged)
+        return number <= max(entry.changed, self.freed or 0) and number not in (
+            entry.live,
+            entry.previous,
+            entry.staged,
+        )
+
+    def is_closed(self, stored: bytes) -> bool:
+        return self.closed is not UNSET and bucket_name(stored) in self.closed
+
+    def missed_of(self, name: bytes) -> Missed | None:
+        if not self.missed:
+            return None
+        return self.missed.get(name) or (None if name in self.buckets else self.missed.get(ALL_BUCKETS))
 
     def keeps_several(self, name: bytes) -> bool:
         """True if the bucket has a previous or a staged bucket generation."""
@@ -140,9 +176,34 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         def later(name: bytes) -> Entry:
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)
 
-        entries = {name: later(name) for name in {**self.buckets, **other.buckets}}
+        theirs = [name for name, entry in other.buckets.items() if entry.changed > (self.freed or -1)]
+        entries = {name: later(name) for name in [*self.buckets, *theirs]}
         found = self._with(later(ALL_BUCKETS), entries, version)
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
+
+    def missed_by(self, members: list[int], time: int, before: BucketGenerations) -> BucketGenerations:
+        """Note that `members` were out of reach at `time`, when this table followed `before`."""
+        missed = dict(self.missed or {})
+        for name in (ALL_BUCKETS, *self.buckets, *before.buckets, *(before.missed or ())):
+            was, live, earlier = before.entry(name).live, self.entry(name).live, before.missed_of(name)
+            if was != live:
+                retired = [one for one in (*(earlier.retired if earlier else ()), was) if one != live]
+                missed[name] = Missed(time, members, retired[-RETIRED_NOTED_MAX:])
+        return replace(self, missed=_bounded(missed))
+
+    def with_closed(self, names: list[bytes], version: int) -> BucketGenerations:
+        return replace(self, closed=names, closed_at=version)
+
+    def without(self, names: Collection[bytes]) -> BucketGenerations:
+        """These closed buckets lose their entries, and all buckets are open."""
+        return replace(
+            self,
+            buckets={name: entry for name, entry in self.buckets.items() if name not in names},
+            missed={name: one for name, one in (self.missed or {}).items() if name not in names} or UNSET,
+            closed=UNSET,
+            closed_at=UNSET,
+            freed=self.closed_at if names else self.freed,
+        )
 
     def _each(self, name: bytes, version: int, change: Callable[[Entry], Entry]) -> BucketGenerations:
         def changed(entry: Entry) -> Entry:
@@ -156,9 +217,22 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         buckets = {name: entry for name, entry in buckets.items() if entry != shared}
         if len(buckets) > ENTRIES_MAX:
             raise CallerError(
-                f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names"
+                f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names. "
+                f"From feature level {FREEING_LEVEL}, empty ones stop counting while all members are up"
             )
-        return BucketGenerations(shared, buckets, version, self.swapped)
+        missed = {
+            name: one
+            for name in ([*self.missed, *buckets] if self.missed else [])
+            if buckets.get(name, shared).live == self.entry(name).live and (one := self.missed_of(name)) is not None
+        }
+        closed = [name for name in self.closed or () if buckets.get(name) == self.entry(name)]
+        return replace(
+            self, shared=shared, buckets=buckets, changed=version, missed=_bounded(missed), closed=closed or UNSET
+        )
+
+
+def _bounded(missed: dict[bytes, Missed]) -> dict[bytes, Missed] | UnsetType:
+    return dict(list(missed.items())[: 2 * ENTRIES_MAX]) or UNSET
 
 
 UNUSED: Final = BucketGenerations()

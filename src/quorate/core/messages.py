@@ -19,6 +19,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.core.bucket_generations import FREED_TOGETHER_MAX
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.core.indexes.declarations import INDEXES_MAX
 from quorate.core.indexes.feeds import FeedEntry, Position
@@ -629,6 +630,19 @@ class DroppedReply(_Message, frozen=True, tag=111):
     """Of all that were dropped up to this ring version."""
 
 
+class VacantAsk(_Message, frozen=True, tag=118):
+    """Of which of these buckets do you hold nothing, by this ring or a later one? From feature level 3."""
+
+    id: Count
+    ring_version: Count
+    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
+
+
+class VacantReply(_Message, frozen=True, tag=119):
+    id: Count
+    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
+
+
 class CensusAsk(_Message, frozen=True, tag=112):
     """Estimate the sizes of buckets, where you are the first replica among `members`. From feature level 2."""
 
@@ -784,6 +798,8 @@ Message = (
     | Renewal
     | DroppedAsk
     | DroppedReply
+    | VacantAsk
+    | VacantReply
     | CensusAsk
     | CensusReply
     | ActivityAsk

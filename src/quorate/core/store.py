@@ -480,21 +480,31 @@ class ClusterAdmin(Protocol):
         ...
 
     def delete_buckets(
-        self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], if_live: int | None = None
+        self,
+        buckets: Sequence[bytes],
+        reply: Callable[[Admin | Failure], None],
+        if_live: int | None = None,
+        force: bool = False,
     ) -> None:
         """Delete all keys of these buckets with one decision of a majority; `ALL_BUCKETS` names all. Their properties
         stay, and so do read-only buckets. Fails with `caller` if it names one of these, at feature level 1, or if
-        `bucket_generation` is not `if_live`."""
+        `bucket_generation` is not `if_live`. Without `force`, it fails with `unavailable` if the members out of reach
+        could acknowledge a write."""
         ...
 
     def change_bucket_generation(
-        self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Callable[[Admin | Failure], None]
+        self,
+        bucket: bytes,
+        step: BucketGenerationStep,
+        staged: int,
+        reply: Callable[[Admin | Failure], None],
+        force: bool = False,
     ) -> None:
         """Take a step in replacing a bucket, or `ALL_BUCKETS`. The document has the ids `live`, `previous`, `staged`.
 
         `stage` begins an empty bucket generation. `swap` makes it live and `cancel` drops it, if its id is `staged`.
         `rollback` swaps the live and the previous one, and `prune` drops the previous one. A rollback takes `staged`
-        as a condition, unless it is 0: the ring version of the bucket's last change.
+        as a condition, unless it is 0: the ring version of the bucket's last change. `force`: as in `delete_buckets`.
         """
         ...
 

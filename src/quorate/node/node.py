@@ -61,6 +61,7 @@ from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.staleness import Staleness
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.service import RingService
+from quorate.node.ring.vacant_buckets import VacantBuckets
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.get_operation import GetReply
 from quorate.node.serving.live_listing import list_page
@@ -162,6 +163,7 @@ class Node:
         Settling(self.ports, self.coordinator, self.storage.registers.promises).look()
         self.recovery.start()
         self.dropped_buckets.on_ring()
+        self._vacant_buckets.on_ring()
         self._check_disk()
         self.storage.epochs.start(ready)
 
@@ -174,6 +176,7 @@ class Node:
         self.ring_service.conversion.stop()
         self.missed.stop()
         self.dropped_buckets.stop()
+        self._vacant_buckets.stop()
         self.indexes.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
@@ -456,7 +459,10 @@ class Node:
         self.bucket_sizes = BucketCensus(self.coordinator).page
         self.count_keys = KeyCount(self.coordinator).count
         self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery)
-        self.ring_service.on_ring.append(self.dropped_buckets.on_ring)
+        self._vacant_buckets = VacantBuckets(
+            self.coordinator, self.ring_service.decisions, self.ring_service.has_guests
+        )
+        self.ring_service.on_ring += [self.dropped_buckets.on_ring, self._vacant_buckets.on_ring]
 
     def _make_indexes(self) -> None:
         decisions = self.ring_service.decisions

@@ -26,6 +26,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     hints_bytes_max: int = limits.HINTS_BYTES_MAX
     hint_home_awaited_ms: int = limits.HINT_HOME_AWAITED_MS
     """How long a home may be out of reach before its hints go to the other replicas."""
+    bucket_entries_kept: int = 1_000
+    """Of deleted buckets, the ring keeps at least the latest so many: `restore --merge` leaves those out."""
     grace_ms: int = limits.GRACE_DEFAULT_MS
     """How long tombstones and expired values are kept at least."""
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS

@@ -56,7 +56,8 @@ async def list_buckets(call: Call) -> web.StreamResponse:
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
     await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
-    await ask(call.store.delete_buckets, [call.path["bucket"]], refused="refused")
+    delete = partial(call.store.delete_buckets, force=call.options.get("force", False))
+    await ask(delete, [call.path["bucket"]], refused="refused")
     return _bucket_answer(call)
 
 

@@ -188,8 +188,8 @@ BUCKETS = (
     ),
     Route(
         "DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
-        (Answer(200, "The bucket is empty.", BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
-        group="buckets",
+        (Answer(200, "The bucket is empty.", BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, p.FORCE), group="buckets",
     ),
     _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
           DefaultsDocument),

@@ -14,9 +14,15 @@ from quorate.core.errors import QuorateError
 _COMMIT_PATIENCE_MS: Final = 300_000
 """Other regions may still be receiving the load."""
 
+force_option = click.option(
+    "--force",
+    is_flag=True,
+    help="Go ahead even if unreachable members could acknowledge writes, and lose them.",
+)
+
 
 @contextmanager
-def replacing(bucket: bytes, node: str, password: str | None) -> Iterator[int]:
+def replacing(bucket: bytes, node: str, password: str | None, force: bool = False) -> Iterator[int]:
     """Yield the id of an empty bucket generation. It becomes live if the block succeeds, and is dropped otherwise.
 
     An empty `bucket` stands for all buckets.
@@ -24,7 +30,7 @@ def replacing(bucket: bytes, node: str, password: str | None) -> Iterator[int]:
 
     def step(action: str, *arguments: int, patience_ms: float | None = None) -> Any:
         with Link(node, password, patience_ms=patience_ms) as link:
-            return link.document("KV.SWAP", action, bucket, *arguments, write=True)
+            return link.document("KV.SWAP", action, bucket, *arguments, *["FORCE"] * force, write=True)
 
     staged = step("STAGE")["staged"]
     try:
@@ -39,7 +45,6 @@ def replacing(bucket: bytes, node: str, password: str | None) -> Iterator[int]:
 def warn_of_unreached(decision: dict[str, Any]) -> None:
     if names := ", ".join(decision.get("unreached", ())):
         click.echo(
-            f"warning: not reached: {names}. A node that is running but cut off keeps the old keys until it "
-            "reconnects, and then discards its writes to them. Keep clients away from it",
+            f"warning: not reached: {names}. A node that is cut off shows the old keys until it reconnects",
             err=True,
         )

@@ -7,7 +7,7 @@ import click
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.link import Link
-from quorate.cli.connections.staging import warn_of_unreached
+from quorate.cli.connections.staging import force_option, warn_of_unreached
 from quorate.cli.exit_codes import ERROR
 from quorate.cli.output.tables import show_document
 from quorate.core.keyspace import ALL_BUCKETS
@@ -17,9 +17,10 @@ all_option = click.option("--all", "every", is_flag=True, help="All buckets, as 
 
 @click.command("delete", epilog="\b\nExample:\n  quorate bucket delete carts --yes")
 @click.argument("bucket")
+@force_option
 @yes_option
 @node_options
-def delete_command(bucket: str, yes: bool, node: str, password: str | None, as_json: bool) -> None:
+def delete_command(bucket: str, force: bool, yes: bool, node: str, password: str | None, as_json: bool) -> None:
     """Delete all keys of BUCKET.
 
     This takes the same time for any size, needs a majority of the members, and cannot be rolled back. The bucket keeps
@@ -27,19 +28,22 @@ def delete_command(bucket: str, yes: bool, node: str, password: str | None, as_j
     """
     name = bucket_bytes(bucket)
     _confirm(f"Delete all keys of bucket '{bucket}'?", yes, as_json)
-    _decide(["KV.DROP", name], f"deleted all keys of {bucket}", node, password, as_json)
+    _decide(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", node, password, as_json)
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")
 @click.argument("bucket", required=False)
 @all_option
+@force_option
 @node_options
-def rollback_command(bucket: str | None, every: bool, node: str, password: str | None, as_json: bool) -> None:
+def rollback_command(
+    bucket: str | None, every: bool, force: bool, node: str, password: str | None, as_json: bool
+) -> None:
     """Return BUCKET to the keys that it had before the last swap.
 
     `bucket load` and `restore --replace` swap. The keys that are live now are kept, so a second rollback undoes this.
     """
-    command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _name(bucket, every)]
+    command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _name(bucket, every), *["FORCE"] * force]
     _decide(command, f"rolled back {bucket or 'all buckets'}", node, password, as_json)
 
 

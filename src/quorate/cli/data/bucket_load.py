@@ -18,7 +18,7 @@ import click
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
-from quorate.cli.connections.staging import replacing
+from quorate.cli.connections.staging import force_option, replacing
 from quorate.cli.import_export.commands import concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_rows import TableRows
@@ -51,6 +51,7 @@ OpenFile = Callable[[Path], AbstractContextManager[tuple[Rows, int]]]
 @click.option("--key", "key_field", metavar="FIELD", help="Load rows of another program, with their keys in FIELD.")
 @layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")
+@force_option
 @concurrency_option
 @patience_option
 @node_options
@@ -60,6 +61,7 @@ def load_command(
     key_field: str | None,
     layout: Layout,
     allow_empty: bool,
+    force: bool,
     concurrency: int,
     patience_s: float,
     node: str,
@@ -84,7 +86,7 @@ def load_command(
             await loader.verify(files)
             return count
 
-    with ExitStack() as pipes, replacing(name, node, password) as staged:
+    with ExitStack() as pipes, replacing(name, node, password, force) as staged:
         rows = asyncio.run(load(staged, _Opener(name, key_field, layout, pipes).rows))
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
     show_document(document, as_json, _print)

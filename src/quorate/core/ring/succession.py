@@ -168,6 +168,11 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
     """Raise `CallerError` if n, r or w of a bucket change otherwise than by a plan from its beginning to its end: the
     proof in `advance.py` rests on it."""
     was, now = before.ring.transition, after.ring.transition
+    if freed := set(before.bucket_generations.closed or ()) - after.bucket_generations.buckets.keys():
+        # No member holds anything of these buckets, so there is nothing to move.
+        kept = {name: one for name, one in before.buckets.buckets.items() if name not in freed}
+        kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}
+        before = replace(before, buckets=replace(before.buckets, buckets=kept))
     if now is None:
         changes = _differ(replace(after, buckets=before.read_table(), former=None), after)
     elif was is None:

@@ -18,7 +18,8 @@ latest collections keeps what it has, and the others go by it: a cluster restore
 
 A store that was set back may also have missed a bucket's change from `conflicts=none`. Its registers can hold proposals
 that were never decided, which would now merge like writes. It treats them as old copies, in all partitions: the change
-has put every decided value on all replicas (`core.conversion`).
+has put every decided value on all replicas (`core.conversion`). If it has missed that the entries of deleted buckets
+were freed, their records would be live again (`node.ring.vacant_buckets`). It then treats all records as old copies.
 
 Invariants: partitions in which nothing was collected without this store are not touched; a node that crashes half-way
 begins anew, since its stamps say that it missed something until it is done.
@@ -39,7 +40,7 @@ from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import is_storage_key, prefix_end
+from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
 from quorate.core.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.core.messages import (
     HintedRead,
@@ -76,6 +77,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
 CONVERSION_KEY: Final = b"missed conversion"
+FREEING_KEY: Final = b"missed freeing"
 
 Entry = tuple[bytes, int]
 """(storage key, digest of the record there)"""
@@ -117,28 +119,39 @@ class MissedCollections:
         self._stopped = False
         self._properties = view.metadata.read_table().all_properties()
         """By the previous ring."""
+        self._version = view.version
         self._missed_conversion = False
+        """Also set by a missed freeing, which holds back all partitions in the same way."""
+        self._missed_freeing = False
 
     def start(self) -> None:
         """Go on where a former incarnation was interrupted, when peers have had the time to connect. Raises
         `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
+        self._missed_freeing = self._ports.engine.get(Space.META, FREEING_KEY) is not None
         missed = range(self._view.ring.partitions) if self._missed_conversion else self._storage.stamps.missed
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
-        """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy."""
+        """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy, or if
+        entries were freed without it."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
         may_be_older = len(self._filling.partitions) == self._view.ring.partitions and not self._storage.trees.empty()
-        if not may_be_older or self._view.metadata.level == 1 or not _leaves_none(before, self._properties):
+        converted = may_be_older and self._view.metadata.level > 1 and _leaves_none(before, self._properties)
+        version, self._version = self._version, self._view.version
+        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_home)
+        freed = holds_any and version < (self._view.bucket_generations.freed or 0)
+        if not converted and not freed:
             return
         self._missed_conversion = True
+        self._missed_freeing |= freed
         try:
             self._hold_back(list(range(self._view.ring.partitions)))
-            self._ports.engine.write([(Space.META, CONVERSION_KEY, b"1")])
+            keys = [CONVERSION_KEY, FREEING_KEY] if freed else [CONVERSION_KEY]
+            self._ports.engine.write([(Space.META, key, b"1") for key in keys])
         except StorageError as error:
-            log.error("could not record that this store has missed a change of conflicts: %s", error)
+            log.error("could not record that this store has missed a change of buckets: %s", error)
 
     def stop(self) -> None:
         self._stopped = True
@@ -176,7 +189,7 @@ class MissedCollections:
             log.warning(
                 "this store is an older copy of itself: %s without it in %d of %d partitions, "
                 "which are compared with the other replicas before they are used",
-                "a bucket changed its conflicts" if self._missed_conversion else "deleted data was forgotten",
+                "buckets were changed" if self._missed_conversion else "deleted data was forgotten",
                 len(partitions),
                 self._view.ring.partitions,
             )
@@ -211,8 +224,10 @@ class MissedCollections:
                     self._release(partition)
             self._catch_up()
             if self._missed_conversion and not self._filling.held_back:
-                self._missed_conversion = False
                 self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
+                if self._missed_freeing:
+                    self._storage.commits.put_meta(FREEING_KEY, None)
+                self._missed_conversion = self._missed_freeing = False
                 self._storage.commits.wait(False, _ignore, None)
         except StorageError as error:
             log.error("old copies could not be looked for: %s", error)
@@ -292,6 +307,8 @@ class MissedCollections:
         return found, page[-1][0] if page else b""
 
     def _is_old(self, key: bytes, body: bytes) -> bool:
+        if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_generations.buckets:
+            return True
         try:
             is_converted = self._missed_conversion and not self._view.bucket_of(key).serialised
             if is_converted and decode_register(body).ballot != NO_BALLOT:

@@ -173,6 +173,8 @@ class Restoring:
         records = [(buckets[one], key, body) for one, key, body in records]
         if any(map(table.is_retired, buckets.values())):
             return Failure("caller", NOT_STAGED)
+        if any(map(table.is_closed, buckets.values())):
+            return Failure("unavailable", "the ring is being changed; restore again")
         if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
             return Failure("caller", is_read_only(bucket_name(read_only[0])))
         try:

@@ -1,22 +1,25 @@
 """Deleting, staging and swapping buckets: each is one decision of the members (`core.bucket_generations`).
 
 The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
-any other member accepts a request from it. Until then it may accept writes, which the change discards. So a client's
-flush needs all members, and an admin's reply names those that were not reached.
+any other member accepts a request from it. Until then it may accept writes in the retired bucket generation. So a
+client's flush needs all members, and an admin's change is refused if those that are away could meet the bucket's `w`.
+`core.late_writes` covers requests with a lower `w`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, BucketGenerations
-from quorate.core.buckets import is_read_only
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, LATE_WRITES_LEVEL, BucketGenerations
+from quorate.core.buckets import DEFAULTS, is_read_only, majority
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.core.late_writes import CLOCKS_APART_MS, could_acknowledge
 from quorate.core.messages import StandingAsk, StatusRequest
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.ring import shown_region
@@ -28,10 +31,14 @@ from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.obstacles import no_majority
 from quorate.node.serving.write_holds import WriteHolds
-from quorate.node.storage.hints import HintStore
-from quorate.node.view import ClusterView
+from quorate.node.storage.storage import Storage
+from quorate.node.view import BucketView, ClusterView
 
 CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
+COULD_WRITE: Final = (
+    "nothing was changed: the members that are out of reach could still acknowledge writes, which this change would "
+    "lose. Start them, or repeat the command with --force if they are stopped"
+)
 ASK_TIMEOUT_MS: Final = 1_500
 ASK_INTERVAL_MS: Final = 20
 ADOPTED_WITHIN_MS: Final = 3_000
@@ -51,16 +58,17 @@ class BucketGenerationChanges:
         peers: Peers,
         rings: RingKeeper,
         decisions: RingDecisions,
-        hints: HintStore,
+        storage: Storage,
     ) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
         self._rings = rings
         self._decisions = decisions
-        self._hints = hints
+        self._hints = storage.hints
+        self._hybrid_clock = storage.hybrid_clock
 
-    def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None) -> None:
+    def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
         """See `core.store.ClusterAdmin.delete_buckets`."""
 
         def deleted(present: ClusterMetadata, version: int) -> BucketGenerations:
@@ -69,7 +77,7 @@ class BucketGenerationChanges:
                 raise CallerError(CHANGED)
             return table.deleted(buckets, version, _spared(present, buckets))
 
-        run(self._decided(buckets, deleted), reply)
+        run(self._decided(buckets, deleted, force), reply)
 
     def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
         """See `core.store.ClusterAdmin.flush_buckets`."""
@@ -78,8 +86,7 @@ class BucketGenerationChanges:
             return present.bucket_generations.flushed(buckets, version, _spared(present, buckets))
 
         async def everywhere() -> Admin | Failure:
-            ring_versions = await self._ring_versions()
-            if missing := [member for member in self._view.other_numbers if member not in ring_versions]:
+            if missing := await self._away():
                 return self._peers.failure("unavailable", "not every member can be reached", missing)
             if holds.holds_any(buckets):
                 return Failure("unavailable", "a backup is being restored")
@@ -90,13 +97,16 @@ class BucketGenerationChanges:
 
         run(everywhere(), reply)
 
-    async def _ring_versions(self) -> dict[int, int]:
-        """Of the other members that answer."""
-        members = [*filter(self._peers.usable, self._view.other_numbers)]
+    async def _away(self) -> list[int]:
+        found = await self._ring_versions([*filter(self._peers.usable, self._view.other_numbers)])
+        return [member for member in self._view.other_numbers if member not in found]
+
+    async def _ring_versions(self, members: list[int]) -> dict[int, int]:
+        """Of those that answer."""
         found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
         return {member: answer.confirmed[1] for member, answer in found.items()}
 
-    def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply) -> None:
+    def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply, force: bool = False) -> None:
         """See `core.store.ClusterAdmin.change_bucket_generation`."""
 
         def changed(present: ClusterMetadata, version: int) -> BucketGenerations:
@@ -120,7 +130,7 @@ class BucketGenerationChanges:
                 failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
                 if failure is not None:
                     return failure
-            return await self._decided([bucket], changed)
+            return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
 
         run(taken(), reply)
 
@@ -152,9 +162,9 @@ class BucketGenerationChanges:
             return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
         return None
 
-    async def _decided(self, buckets: Sequence[bytes], change: Change) -> Admin | Failure:
+    async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
         view = self._view
-        decided = view.bucket_generations
+        decided, away = view.bucket_generations, list[int]()
 
         def following(present: ClusterMetadata) -> ClusterMetadata:
             nonlocal decided
@@ -165,6 +175,9 @@ class BucketGenerationChanges:
                 )
             version = present.ring.version + 1
             decided = change(present, version)
+            if away and present.level >= LATE_WRITES_LEVEL:
+                time = self._hybrid_clock.tick(self._ports.clock.wall_ms()) + (CLOCKS_APART_MS << LOGICAL_BITS)
+                decided = decided.missed_by(away, time, present.bucket_generations)
             return replace(present, ring=replace(present.ring, version=version), used_bucket_generations=decided)
 
         if not view.serves:
@@ -176,18 +189,47 @@ class BucketGenerationChanges:
             following(view.metadata)
         except CallerError as error:
             return Failure("caller", str(error))
-        failure = await no_majority(self._ports, self._peers, self._rings) or await self._decisions.decided(following)
-        if failure is not None:
+        if failure := await no_majority(self._ports, self._peers, self._rings):
             return failure
+        away = await self._away()
+        if away and not force and could_acknowledge(away, _write_quorums(view, buckets)):
+            return self._peers.failure("unavailable", COULD_WRITE, away)
+        if failure := await self._decisions.decided(following):
+            return failure
+        if behind := await self._behind(decided.changed, away):
+            return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
+        if away and decided.missed and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in buckets):
+            await pause(self._ports, 2 * CLOCKS_APART_MS)
+        document = _document(decided, buckets[0] if buckets else ALL_BUCKETS)
+        return Admin({**document, "unreached": self._peers.names(away)})
+
+    async def _behind(self, version: int, away: list[int]) -> list[int]:
+        """Wait until all members but those `away` use the ring `version`. Returns those that do not in time."""
         ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
-        ring_versions = await self._ring_versions()
-        while behind := [member for member, version in ring_versions.items() if version < decided.changed]:
-            if self._ports.clock.monotonic_ms() >= ends_ms:
-                return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
+        behind = [member for member in self._view.other_numbers if member not in away]
+        while True:
+            found = await self._ring_versions(behind)
+            behind = [member for member in behind if found.get(member, 0) < version]
+            if not behind or self._ports.clock.monotonic_ms() >= ends_ms:
+                return behind
             await pause(self._ports, ASK_INTERVAL_MS)
-            ring_versions = await self._ring_versions()
-        unreached = self._peers.names([member for member in view.other_numbers if member not in ring_versions])
-        return Admin({**_document(decided, buckets[0] if buckets else ALL_BUCKETS), "unreached": unreached})
+
+
+def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
+    """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes."""
+    names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
+    kinds: dict[object, BucketView] = {
+        (one.scheme, one.w_of_sides, one.serialised): one for one in map(view.bucket, names)
+    }
+    for bucket in kinds.values():
+        if bucket.serialised:
+            sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.replicas,)])
+            yield from [(side, majority(len(side))) for side in sides]
+            continue
+        # Any member of a region can be a fallback there.
+        regions = [view.region_of.get(member) for one in bucket.placements for member in one.keepers]
+        for region in dict.fromkeys(regions):
+            yield [member for member in view.names if view.region_of.get(member) == region], min(bucket.w_of_sides)
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:

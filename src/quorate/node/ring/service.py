@@ -96,7 +96,7 @@ class RingService:
         self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
-        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage.hints)
+        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage)
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)

@@ -360,6 +360,8 @@ class Coordinator:
                 reply(self.load.put_failed(self._cannot_keep(placement)))
             elif partition in self.filling.held_back:
                 reply(self.load.put_failed(Failure("unavailable", HELD_BACK)))
+            elif not bucket.serialised and self.live_buckets.has_ended(request.bucket):
+                reply(self.load.put_failed(Failure("unavailable", RETIRED)))
             else:
                 self._coordinate_put(request, reply, bucket, placement, partition, w, left_ms)
 

@@ -7,6 +7,8 @@ of DynamoDB's tables never starts again: it would put an item of the deleted tab
 
 The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
 
+A write waits while its bucket is closed (`node.ring.vacant_buckets`).
+
 The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
 """
 
@@ -36,6 +38,7 @@ Reply = Callable[[Any], None]
 RETIRED: Final = "the bucket has just been deleted or replaced"
 RING_DELAY_MS: Final = 50
 """How long a write waits for the ring by which another node has refused it."""
+CLOSED_WAIT_MS: Final = 2_000
 _NO_VERSION: Final = {1: 1}
 """No key has it: member 0 does not exist."""
 
@@ -69,6 +72,9 @@ class LiveBuckets:
         table = self._view.bucket_generations
         if not _needs_live(request):
             return request, reply
+        if table.closed and table.is_closed(request.bucket):
+            self._when_open(request, reply, remaining_ms)
+            return None
         if not table.is_retired(request.bucket):
             return self._with_own_context(request), reply
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
@@ -81,6 +87,32 @@ class LiveBuckets:
         if not is_table:
             reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
         return self._with_own_context(live), reply
+
+    def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+        """Start the write again with the next ring. Only a client's own request waits, and not for long."""
+        coordinator, waits = self._coordinator, True
+
+        def end(is_newer: bool) -> None:
+            nonlocal waits
+            if waits:
+                waits = False
+                if is_newer:
+                    coordinator.put(request, reply)
+                else:
+                    reply(Failure("unavailable", RETIRED))
+
+        if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
+            end(False)
+        elif request.bucket.startswith(BUCKET_PREFIX):
+            end(False)  # The bucket may lose `conflicts=none`.
+        else:
+            coordinator.rings.when_newer(self._view.version, partial(end, True))
+            coordinator.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
+
+    def has_ended(self, stored: bytes) -> bool:
+        """True if no write may begin in this bucket generation now."""
+        table = self._view.bucket_generations
+        return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, step: Step | None) -> Failure | None:
         """A load may write to a read-only bucket, and a transaction may read it or finish in it."""
@@ -111,7 +143,7 @@ class LiveBuckets:
     def _on_put(
         self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
     ) -> None:
-        if is_refusal(result) and self._view.bucket_generations.live(request.bucket) != tried:
+        if is_refusal(result) and self.has_ended(tried):
             self._coordinator.put(request, reply, remaining_ms)
         elif is_refusal(result) and may_wait:
             again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)

@@ -2,7 +2,7 @@
 
 A bucket is a series of *periods*, each with one set of keys, its *edition*. A delete or a load begins a new edition,
 and a rollback returns to an earlier one. Periods overlap: the next begins when the operator sends the order, and the
-present one ends when no quorum can use it any more.
+present one ends when the order is reported as done, or else when no quorum can use it any more.
 
 A read is right if one edition that it overlaps explains it: all its values were written to that edition, and it finds
 a value if the edition had surely received one. Clients never delete single keys.

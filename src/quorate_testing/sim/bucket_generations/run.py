@@ -1,6 +1,8 @@
 """One run of the buckets workload: clients read and write, faults come and go, and an operator replaces the bucket.
 
-Each order is one round. At the end the model judges every read, and no disk may hold a dropped record.
+Each order is one round. In some rounds a minority is cut off, and takes writes with w=1. Other buckets are deleted
+and written again while the ring frees their entries. At the end the model judges every read, and no disk may hold a
+dropped record.
 """
 
 from __future__ import annotations
@@ -8,16 +10,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
+from itertools import product
 from typing import Any, Final
 
 from quorate.core.bucket_generations import Entry
 from quorate.core.buckets import BucketProperties, Conflicts
-from quorate.core.keyspace import bucket_generation_of, split_storage_key, stored_bucket
+from quorate.core.keyspace import bucket_generation_of, bucket_name, split_storage_key, stored_bucket
 from quorate.core.ports import Space
-from quorate.core.store import Admin, BucketGenerationStep, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.store import Admin, BucketGenerationStep, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.node import Node
 from quorate.node.options import NodeOptions
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
+from quorate_testing.sim.bucket_generations.single_keys import SingleKeys, put
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -35,6 +39,7 @@ BUCKET: Final = b"b"
 FAULTS: Final = ("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss")
 KINDS: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
+SEPARATED_MS: Final = 4_000
 VIOLATIONS_MAX: Final = 20
 
 
@@ -47,14 +52,14 @@ class BucketSimulation:
         self._rng = rng = streams.stream("run")
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
         self.cluster = Cluster(
-            nodes=options.nodes or rng.choice((3, 4)),
+            nodes=options.nodes or rng.choice((3, 4, 5)),
             # Strict, so that every read meets every acknowledged write.
             defaults=BucketProperties(conflicts=rng.choice(KINDS), strict=True),
             loop=self.loop,
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=NodeOptions(anti_entropy_interval_ms=3_000),
+            options=NodeOptions(anti_entropy_interval_ms=3_000, bucket_entries_kept=0),
             layout=Layout(16),
         )
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
@@ -63,10 +68,13 @@ class BucketSimulation:
         self._inject = {**ProcessFaults(self._scene).injectors(), **self._links.injectors()}
         self._operator = Operator(self.cluster)
         self._model = Model()
+        self._single_keys = SingleKeys(self.cluster, self._operator, streams.stream("single keys"))
         self._previous: int | None = None
         """The edition that a rollback returns to."""
         self._versions: dict[int, int] = {}
         """Member → the newest ring that it was seen to use."""
+        self._returned_us = math.inf
+        """When the last order was reported as done."""
         self._requesting = False
         self._violations: list[Violation] = []
 
@@ -85,6 +93,7 @@ class BucketSimulation:
                 self._round(number)
             self._requesting = False
             self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation stay")
+            self._check_single_keys()
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:
@@ -109,35 +118,53 @@ class BucketSimulation:
         model, rng = self._model, self._rng
         order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
         staged = self._load(number) if order == "load" else 0
-        self._disturb(number)
-        self._pass(rng.uniform(0, 300))
+        cut_off = self._separate() if "partition" in self.options.faults and rng.chance(0.5) else []
+        if not cut_off:
+            self._disturb(number)
+        self._single_keys.write_alone(cut_off, BUCKET, b"before %d" % number, stays=False)
+        self._pass(rng.uniform(10, 300))
         present = model.periods[-1]
         edition = self._previous if order == "rollback" and self._previous is not None else number
         self._previous = None if order == "delete" else present.edition
         model.periods.append(Period(edition, self.loop.now_us))
         self._scene.note(None, "operator", f"{order}: edition {edition}")
         self._order("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
-        version = self.cluster.ring.version
+        if self._returned_us < math.inf:
+            self._single_keys.write_alone(cut_off, BUCKET, b"after %d" % number, stays=True)
+        version = self._entry().changed
         self._wait(lambda: self._behind(version) <= 1, "the members do not adopt the ring")
-        present.ended_us = self.loop.now_us
+        present.ended_us = min(self._returned_us, self.loop.now_us)
         self._wait(lambda: not self._scene.running, "the faults do not end")
         self._heal()
+        self._check_single_keys()
+        self._single_keys.delete_other_buckets(number, self._wait)
         self._pass(rng.choice((100.0, 1_500.0)))
+
+    def _check_single_keys(self) -> None:
+        self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
 
     def _order(self, step: BucketGenerationStep | None, staged: int) -> None:
         """Have exactly one change decided. None: a delete."""
-        before = self._entry()
+        before, self._returned_us = self._entry(), math.inf
+
+        def is_decided() -> bool:
+            return self._entry().changed > before.changed
 
         def give(node: Node, reply: Reply) -> None:
-            if self._entry() != before:
+            def returned(result: Admin | Failure) -> None:
+                if isinstance(result, Admin):
+                    self._returned_us = self.loop.now_us
+                reply(result)
+
+            if is_decided():
                 reply(Admin({}))
             elif step is None:
-                node.delete_buckets([BUCKET], reply, before.live)
+                node.delete_buckets([BUCKET], returned, self._entry().live)
             else:
-                node.change_bucket_generation(BUCKET, step, before.changed if step == "rollback" else staged, reply)
+                node.change_bucket_generation(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
-        self._wait(lambda: not self._operator.pending and self._entry() != before, "an order is never done")
+        self._wait(lambda: not self._operator.pending and is_decided(), "an order is never done")
 
     def _entry(self) -> Entry:
         return self.cluster.rings.newest.metadata.bucket_generations.entry(BUCKET)
@@ -150,7 +177,7 @@ class BucketSimulation:
         for _, key in self._rng.sample(self.names(), self.options.keys):
             value = b"loaded %d" % edition
             self._model.writes.append(Write(key, value, 0, 0, edition))
-            self._operator.order(partial(_put, PutRequest(stored_bucket(BUCKET, staged), key, value)))
+            self._operator.order(partial(put, PutRequest(stored_bucket(BUCKET, staged), key, value)))
         self._wait(lambda: not self._operator.pending, "a load is never stored")
         return staged
 
@@ -163,7 +190,8 @@ class BucketSimulation:
     def _dropped_records(self) -> bool:
         entry = self._entry()
         keys = [key for machine in self.cluster.machines.values() for key in machine.disk.values[Space.DATA]]
-        return any(bucket_generation_of(split_storage_key(key)[1]) not in (entry.live, entry.previous) for key in keys)
+        stored = [one for key in keys if bucket_name(one := split_storage_key(key)[1]) == BUCKET]
+        return any(bucket_generation_of(one) not in (entry.live, entry.previous) for one in stored)
 
     # Clients.
 
@@ -193,6 +221,18 @@ class BucketSimulation:
 
     # Faults.
 
+    def _separate(self) -> list[int]:
+        """Cut off the largest minority, for long enough that an order may be done without it."""
+        numbers = sorted(self.cluster.machines)
+        side = sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
+        self._scene.running = True
+        self._scene.note(None, "partition", f"{side} cut off")
+        for one, other in product(side, sorted(set(numbers) - set(side))):
+            self.cluster.network.block(one, other)
+            self.cluster.network.block(other, one)
+        self.loop.after_ms(SEPARATED_MS, self._end_faults)
+        return side
+
     def _disturb(self, number: int) -> None:
         kinds = [kind for kind in FAULTS if kind in self.options.faults]
         self._scene.running = True
@@ -200,7 +240,7 @@ class BucketSimulation:
             kind, fault = self._rng.choice(kinds), self._scene.occurrence(f"f{10 * number + place}")
             if fault and (what := self._inject[kind](fault)):
                 self._scene.note(fault, kind, what)
-        self.loop.after_ms(self._rng.uniform(400.0, 1_500.0), self._end_faults)
+        self.loop.after_ms(self._rng.uniform(400.0, 3_000.0), self._end_faults)
 
     def _end_faults(self) -> None:
         self._scene.running = False
@@ -223,7 +263,3 @@ class BucketSimulation:
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
             self._pass(5)
-
-
-def _put(request: PutRequest, node: Node, reply: Reply) -> None:
-    node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))

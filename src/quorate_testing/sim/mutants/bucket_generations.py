@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.core.bucket_generations import BucketGenerations
 from quorate.core.keyspace import bucket_name
 from quorate.core.store import GetRequest
+from quorate.node.healing import handoff, late_hints
 from quorate.node.healing.dropped_buckets import DroppedBuckets
+from quorate.node.ring import bucket_generation_changes
+from quorate.node.ring.vacant_buckets import VacantBuckets
 from quorate.node.serving.live_buckets import LiveBuckets
 from quorate.node.view import ClusterView
 from quorate_testing.sim.mutants.patches import Patches
@@ -16,6 +21,8 @@ from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(workload="buckets", seconds=12, faults=())
 PAUSED: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))
+SEPARATED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
+TWO_SEPARATED: Final = replace(SEPARATED, nodes=5)
 WHY: Final = "only this workload replaces buckets"
 
 
@@ -43,3 +50,34 @@ def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
 @mutant("The records of dropped bucket generations stay on the disks.", ("heal",), CALM, WHY)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
+
+
+@mutant("A bucket is replaced while members that can meet its w are cut off.", ("model",), TWO_SEPARATED, WHY)
+def a_cut_off_quorum_is_ignored(patches: Patches) -> None:
+    patches.replace(bucket_generation_changes, "could_acknowledge", lambda away, groups: False)
+
+
+@mutant("A member that was cut off discards what it wrote after a bucket was replaced.", ("model",), SEPARATED, WHY)
+def late_writes_are_discarded(patches: Patches) -> None:
+    patches.replace(handoff, "keep_late_writes", lambda *arguments: None)
+
+
+@mutant("A member that was cut off also keeps what it wrote before a bucket was replaced.", ("model",), SEPARATED, WHY)
+def early_writes_count_as_late(patches: Patches) -> None:
+    def written_late(pages: Any, record: Any, missed: Any) -> Any:
+        return genuine(pages, record, replace(missed, time=0))
+
+    genuine = patches.replace(late_hints, "written_late", written_late)
+
+
+@mutant("The entry of a deleted bucket is freed although the bucket has records.", ("model",), CALM, WHY)
+def a_bucket_in_use_is_freed(patches: Patches) -> None:
+    async def with_records(self: Any, names: Any) -> set[bytes]:
+        return set()
+
+    patches.replace(VacantBuckets, "_with_records", with_records)
+
+
+@mutant("A bucket takes writes while its entry is being freed.", ("model",), CALM, WHY)
+def a_closed_bucket_takes_writes(patches: Patches) -> None:
+    patches.replace(BucketGenerations, "is_closed", lambda self, stored: False)

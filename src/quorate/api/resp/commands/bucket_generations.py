@@ -55,26 +55,38 @@ def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.DROP bucket`"""
+    """`KV.DROP bucket [FORCE]`"""
     check_bucket_name(arguments[1])
-    call, buckets = Call(connection), [arguments[1]]
-    delete = call.pending.unless_failed(lambda _: connection.store.delete_buckets(buckets, call.pending.tell))
+    arguments, force = _without_force(arguments, 2)
+    if len(arguments) > 2:
+        raise CallerError("KV.DROP takes a bucket, and optionally FORCE")
+    call, buckets, store = Call(connection), [arguments[1]], connection.store
+    delete = call.pending.unless_failed(lambda _: store.delete_buckets(buckets, call.pending.tell, force=force))
     call.run(protection.check_deletion(call, buckets), delete)
 
 
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.SWAP STAGE|ROLLBACK|PRUNE bucket`, `KV.SWAP COMMIT|CANCEL bucket id`. An empty name stands for all."""
+    """`KV.SWAP STAGE|ROLLBACK|PRUNE bucket [FORCE]`, `KV.SWAP COMMIT|CANCEL bucket id [FORCE]`
+
+    An empty name stands for all.
+    """
+    arguments, force = _without_force(arguments, 3)
     step = _STEPS.get((arguments[1].upper(), len(arguments)))
     if step is None:
         raise CallerError(
             "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
         )
     staged = integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
-    connection.store.change_bucket_generation(arguments[2], step, staged, connection.pending_reply().tell)
+    connection.store.change_bucket_generation(arguments[2], step, staged, connection.pending_reply().tell, force)
+
+
+def _without_force(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:
+    force = len(arguments) > required and arguments[-1].upper() == b"FORCE"
+    return arguments[:-1] if force else arguments, force
 
 
 COMMANDS = [
     Command("kv.sizes", kv_sizes, 1, 7, "A page of the buckets that hold keys, with their sizes", ADMIN, group="kv"),
-    Command("kv.drop", kv_drop, 2, 2, "Delete all keys of a bucket", ADMIN, group="kv"),
-    Command("kv.swap", kv_swap, 3, 4, "Stage, swap in or roll back a bucket generation", ADMIN, group="kv"),
+    Command("kv.drop", kv_drop, 2, 3, "Delete all keys of a bucket", ADMIN, group="kv"),
+    Command("kv.swap", kv_swap, 3, 5, "Stage, swap in or roll back a bucket generation", ADMIN, group="kv"),
 ]

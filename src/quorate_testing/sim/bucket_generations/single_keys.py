@@ -1,0 +1,106 @@
+"""Keys that are written once, at a moment that decides whether they must stay or must be gone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.core.store import Admin, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.node import Node
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.mixed.operator import Operator, Reply
+from quorate_testing.sim.random_streams import SeededRng
+
+OTHER_BUCKETS: Final = 8
+"""Deleted in each round."""
+FREEING_MS: Final = (5.0, 20.0, 80.0)
+"""A bucket is closed for up to so long, depending on the disks and links."""
+
+WaitFor = Callable[[Callable[[], bool], str], None]
+"""wait(condition, the problem if it never holds)"""
+
+
+class SingleKeys:
+    def __init__(self, cluster: Cluster, operator: Operator, rng: SeededRng) -> None:
+        self._cluster = cluster
+        self._operator = operator
+        self._rng = rng
+        self._expected: dict[tuple[bytes, bytes], bool] = {}
+        """(bucket, key) → whether it must be there."""
+        self._deleted: list[bytes] = []
+        """Buckets that have not been written again."""
+        cluster.rings.on_newest.append(lambda *_: self._write_to_closed())
+
+    def write_alone(self, members: list[int], bucket: bytes, key: bytes, stays: bool) -> None:
+        """Each of these members writes a key with w=1."""
+        for number in members:
+            self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), stays)
+
+    def delete_other_buckets(self, round_: int, wait: WaitFor) -> None:
+        """Each has a key, which must not return when its entry is freed."""
+        names = [b"other %d.%d" % (round_, index) for index in range(OTHER_BUCKETS)]
+        for name in names:
+            self._operator.order(partial(put, PutRequest(name, b"old", b"v")))
+        wait(lambda: not self._operator.pending, "a write is never done")
+        self._operator.order(lambda node, reply: self._delete(names, node, reply))
+        wait(lambda: not self._operator.pending, "a delete is never done")
+        self._deleted += names
+        self._expected.update({(name, b"old"): False for name in names})
+
+    def _delete(self, names: list[bytes], node: Node, reply: Reply) -> None:
+        if names[0] in self._cluster.rings.newest.metadata.bucket_generations.buckets:
+            reply(Admin({}))
+        else:
+            node.delete_buckets(names, reply, 0)
+
+    def _write_to_closed(self) -> None:
+        cluster = self._cluster
+        for name in cluster.rings.newest.metadata.bucket_generations.closed or ():
+            if name in self._deleted:
+                self._deleted.remove(name)
+                number, request = self._rng.choice(sorted(cluster.machines)), PutRequest(name, b"new", b"v")
+                delay_ms = self._rng.uniform(0, self._rng.choice(FREEING_MS))
+                cluster.loop.after_ms(delay_ms, partial(self._write, number, request, True))
+
+    def _write(self, number: int, request: PutRequest, stays: bool) -> None:
+        machine, loop = self._cluster.machines[number], self._cluster.loop
+        node, process, began_us = machine.node, machine.process, loop.now_us
+        expected = self._expected  # A reply that comes after the next check counts no more.
+
+        def on_result(result: Any) -> None:
+            # A slow write may overlap the change that is to remove it.
+            if isinstance(result, PutResult) and (stays or loop.now_us - began_us < 10_000):
+                expected[request.bucket, request.key] = stays
+
+        if machine.ready and node is not None and process is not None:
+            process.call_soon(lambda: node.put(request, on_result))
+
+    def check(self, wait: WaitFor) -> list[str]:
+        """Read the keys in a healthy cluster, and forget them. Returns what is wrong."""
+        nodes = [machine.node for machine in self._cluster.machines.values() if machine.node is not None]
+        # An acknowledged write that is still in flight may leave a hint.
+        wait(
+            lambda: not any(node.storage.hints.by_home or node.load.in_flight_bytes for node in nodes),
+            "hints are never delivered",
+        )
+        expected, self._expected = dict(self._expected), {}
+        wrong: dict[str, None] = {}
+
+        def read(name: tuple[bytes, bytes], node: Node, reply: Reply) -> None:
+            def on_result(result: Any) -> None:
+                if isinstance(result, GetResult) and result.found != expected[name]:
+                    wrong[f"{name} {'is lost' if expected[name] else 'has returned'}"] = None
+                reply(Admin({}) if isinstance(result, GetResult) else result)
+
+            node.get(GetRequest(*name, r=3), on_result)
+
+        for name in expected:
+            self._operator.order(partial(read, name))
+        wait(lambda: not self._operator.pending, "a read is never done")
+        return list(wrong)
+
+
+def put(request: PutRequest, node: Node, reply: Reply) -> None:
+    """A put as an operator's order."""
+    node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))
