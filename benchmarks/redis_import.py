@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from local_nodes import QUORATE, running, say
+from local_nodes import QUORATE, cpu_s, running, say
 from redis import Redis
 
 
@@ -42,6 +42,8 @@ def main() -> None:
             assert importer.stdout is not None
             result = json.load(importer.stdout)
             usage = os.wait4(importer.pid, 0)[2]
+        if sys.platform == "linux":
+            say(f"nodes: {[round(cpu_s(nodes.pid(one.number)), 1) for one in nodes.members]} s of processor time")
     peak_mib = usage.ru_maxrss / (1024**2 if sys.platform == "darwin" else 1024)
     say(f"{result}\nimporter: {usage.ru_utime + usage.ru_stime:.1f} s of processor time, at most {peak_mib:.0f} MiB")
     if result["rejected"] or result["compared"] < options.keys:
