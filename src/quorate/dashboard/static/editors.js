@@ -13,9 +13,9 @@ export const TYPES = {
   hyperloglog: { counts: "Estimated count", name: "element" },
 };
 
-export function editorOf(entry, edit) {
+export function editorOf(entry, edit, pager) {
   if (entry.type === "string") return stringEditor(entry, edit);
-  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), edit && addForm(entry.type, edit, true));
+  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), pager, edit && addForm(entry.type, edit, true));
 }
 
 /** A text field for a value: `{area, read, binary}`. Browsers turn carriage returns into line feeds. */

@@ -87,11 +87,10 @@ function draw(own, entry) {
         entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
         fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
       ),
-      editorOf(entry, edit),
-      (own.after !== null || entry.after !== null) && h(
+      editorOf(entry, edit, (own.after !== null || entry.after !== null) && h(
         "div", { class: "row" }, own.after !== null && button("page-first", "First page", () => openEntry(bucket, key)),
         entry.after !== null && button("page-next", "Next page", () => openEntry(bucket, key, entry.after)),
-      ),
+      )),
       edit ? lifetimeForm(entry, edit) : h("p", { class: "note" }, "Change items through DynamoDB's API, which also keeps their indexes and streams."),
     ] : h("p", { class: "empty" }, "This key holds no value."),
   );

@@ -19,14 +19,14 @@ export function drawHealing(members) {
   const count = (event) => reports.reduce((sum, { report }) => sum + (report.counters[event] || 0), 0);
   const facts = [
     ["replicas read-repaired", count("read_repairs")], ["records repaired by exchanges", count("records_received_in_repair")],
-    ["hints delivered", count("hints_delivered")], ["replicas replaced midway", count("writes_to_fallbacks")], ["reads hedged", count("reads_hedged")],
+    ["hints delivered", count("hints_delivered")], ["writes redirected to fallbacks", count("writes_to_fallbacks")], ["reads hedged", count("reads_hedged")],
   ];
   show(byId("healing-figures"), facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, number(value)))));
 }
 
 function compared(name, found) {
   const all = found.all_compared_within_s;
-  const text = all === null ? `${found.compared} of ${found.partitions} compared` : `all within ${duration(all)}`;
+  const text = all === null ? `${found.compared} of ${found.partitions} compared` : `all partitions compared in the last ${duration(all)}`;
   return bar(name, found.compared, found.partitions, found.running_with ? `${text}, now with ${found.running_with}` : text);
 }
 

@@ -1,7 +1,7 @@
 // Who belongs to the cluster. Every change is planned first, shown, and done only when it is confirmed.
 
 import { get, send } from "./api.js";
-import { byId, duration, h, number, say, show, size, table } from "./dom.js";
+import { byId, duration, h, number, prose, say, show, size, table } from "./dom.js";
 import { regionCell, several } from "./regions.js";
 
 const PATH = "/v1/cluster/";
@@ -70,7 +70,7 @@ export function drawMembers({ members, candidates }, partitions) {
   show(byId("candidates"), candidates.length ? [...candidates.map((candidate) => h(
     "li", {}, h("span", { class: "name" }, candidate.name), `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
     button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
-  )), ...waiting.map((region) => h("li", {}, button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region }))))] : h("li", { class: "note" }, "No node is waiting to join. Start one with: quorate start --name NAME --data DIR --cluster FILE --join PEER-ADDRESS"));
+  )), ...waiting.map((region) => h("li", {}, button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region }))))] : h("li", { class: "note" }, prose("No node is waiting to join. Start one with `quorate start --name NAME --data DIR --cluster FILE --join HOST:PEERPORT`.")));
 }
 
 const button = (text, id, click) => h("button", { type: "button", class: "quiet", id, on: { click } }, text);
