@@ -34,7 +34,7 @@ from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst
 from tests.unit.node import test_node
 from tests.unit.node.healing import test_missed_collections
 from tests.unit.node.registers import test_registers
-from tests.unit.node.serving import test_sloppy_quorum
+from tests.unit.node.serving import test_refused_writes, test_sloppy_quorum
 
 pytestmark = pytest.mark.sources
 
@@ -66,6 +66,10 @@ def test_sending_before_the_commit_reuses_a_dot() -> None:
 STORIES: dict[str, Callable[[], None]] = {
     "the-second-round-never-makes-a-new-event": lambda: (
         plain_puts.test_a_put_replaces_what_its_coordinator_has_not_heard_of("lww", 60_000)
+    ),
+    "a-second-round-keeps-the-first-reply": test_refused_writes.test_an_increment_adds_to_a_put_that_was_missed,
+    "what-a-coordinator-has-missed-is-not-reported": (
+        test_refused_writes.test_an_increment_adds_to_a_put_that_was_missed
     ),
     "no-attempt-ends-with-another": lambda: first_attempt.test_what_replaced_a_retried_write_has_replaced_all_attempts(
         b"two", 1

@@ -18,6 +18,7 @@ from quorate_testing.sim.options import SimOptions
 
 TYPED = SimOptions(seconds=20, cell_clients=4)
 FEW = "only some seeds have clients that change typed values"
+READS_FIRST = "after nearly every fault the coordinator reads first, and so needs no second round"
 
 
 @mutant(
@@ -47,7 +48,7 @@ def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
     patches.replace(cell_writes.CellWrite, "_own_sum", own_sum)
 
 
-@mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW)
+@mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW, READS_FIRST)
 def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
     def complete(self: Any, *rest: Any) -> Any:
         genuine(self, *rest)
@@ -56,7 +57,13 @@ def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
     genuine = patches.replace(missed_writes.FirstEvent, "complete", complete)
 
 
-@mutant("Replicas do not report members and increments that the coordinator has missed.", ("cells",), TYPED, FEW)
+@mutant(
+    "Replicas do not report members and increments that the coordinator has missed.",
+    ("cells",),
+    TYPED,
+    FEW,
+    READS_FIRST,
+)
 def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     def told(flags: int, *rest: Any) -> Any:
         return None if flags & FLAG_CHANGES_CELLS else genuine(flags, *rest)

@@ -63,6 +63,16 @@ def test_a_write_that_was_already_stored_is_unknown_and_loses(before: str, misse
     assert cluster.call(cluster.second, "GET b:k") == b"text"
 
 
+def test_an_increment_adds_to_a_put_that_was_missed() -> None:
+    cluster = Cluster("strict=true")
+    cluster.call(cluster.first, "INCRBY b:k 5; wait 50; PING")
+    cluster.muted.add(cluster.first)
+    assert cluster.call(cluster.second, "KV.PUT b:k 100 TYPE text/plain; GET b:k") == b"100"
+    cluster.muted.clear()
+    assert cluster.call(cluster.first, "INCR b:k") == 101
+    assert cluster.counter("cell_writes_in_two_rounds") == 1
+
+
 def test_a_write_that_loses_to_another_type_does_not_restart_the_buckets_ttl() -> None:
     cluster = Cluster("strict=true", "ttl=100")
     cluster.call(cluster.first, "SADD b:k a; wait 50; PING")
