@@ -44,7 +44,7 @@ from quorate.core.registers import (
     register_of_peer,
 )
 from quorate.core.ring.joint import is_copied
-from quorate.core.store import Failure, FailureKind, PutRequest
+from quorate.core.store import Delivery, Failure, FailureKind, PutRequest
 from quorate.core.transactions import RESERVE, is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
@@ -435,8 +435,8 @@ class RegisterOperation:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
         request, coordinator, key = one.request, self._coordinator, self._key
         delivery = request.delivery if isinstance(request, PutRequest) else None
-        if delivery is not None and delivery.attempt and self._version > delivery.ring_version + 1:
-            return Failure("unknown", FORGOTTEN)  # `conflicts` may have changed and changed back, which drops receipts.
+        if delivery is not None and self._may_have_dropped_receipt(delivery):
+            return Failure("unknown", FORGOTTEN)
         if self._bucket.converting and isinstance(request, PutRequest) and needs_lasting_marks(request.step):
             return _CONVERTING
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
@@ -451,6 +451,12 @@ class RegisterOperation:
         if value.record is not None:
             recent.note_register(key, listed, value.record, value.operations)
         return result
+
+    def _may_have_dropped_receipt(self, delivery: Delivery) -> bool:
+        if delivery.member not in self._coordinator.view.names:  # Registers keep only the receipts of members.
+            return delivery.attempt > 0 or self._version > delivery.ring_version
+        # `conflicts` may have changed and changed back.
+        return delivery.attempt > 0 and self._version > delivery.ring_version + 1
 
     def _is_overtaken(self, ballot: Ballot) -> bool:
         """Has another proposer been faster, as far as this node knows?"""

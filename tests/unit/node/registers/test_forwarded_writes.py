@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.cells import COUNTER, SET
@@ -12,7 +13,7 @@ from quorate.core.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.core.messages import ForwardPut
 from quorate.core.receipts import RECEIPTS_BYTES_MAX
 from quorate.core.registers import decode_register
-from quorate.core.store import Failure, LifetimeRequest, PutRequest, PutResult
+from quorate.core.store import Delivery, Failure, LifetimeRequest, PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
@@ -105,6 +106,19 @@ def test_a_first_attempt_that_arrives_late_is_not_applied(later_writes: int) -> 
         assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT.changes), PutResult)
     scene.replay_first_attempt()
     assert scene.value() == [b"%d" % (1 + later_writes)]
+
+
+@pytest.mark.parametrize(("attempt", "rings_ago"), [(1, 0), (0, 1)], ids=["a repeat", "a late first attempt"])
+def test_a_node_that_has_left_gets_no_write_applied_twice(attempt: int, rings_ago: int) -> None:
+    """It may still serve clients, but registers keep no receipts for it."""
+    scene = Scene()
+    version = scene.cluster.nodes[scene.proposer].view.version
+    first = Delivery(member=9, incarnation=1, number=1, floor=1, ring_version=version)
+    for delivery in (first, replace(first, attempt=attempt, ring_version=version - rings_ago)):
+        scene.send(replace(INCREMENT, delivery=delivery), scene.proposer)
+        scene.cluster.world.run(100)
+    assert (scene.replies[0].outcomes, scene.replies[1].kind) == ((1,), "unknown")
+    assert scene.value() == [b"1"]
 
 
 def test_a_refused_repeat_stops_the_first_attempt() -> None:
