@@ -1,6 +1,6 @@
 """How fast a backup is restored and a node joins, and what clients notice, beside another installation.
 
-    python benchmarks/bulk.py [--against PYTHON] [--sizes 100:200000,1000:100000] [--rate 2000] [--rounds 1]
+    python benchmarks/bulk.py [--against PYTHON] [--sizes 100:120000,1000:100000] [--rate 2000] [--rounds 1]
 
 PYTHON is the interpreter of an older release. That release writes one backup for each size of values,
 and the two installations take turns with it: a new cluster of three nodes restores it, and then a fourth node joins.
@@ -29,6 +29,8 @@ from typing import Any, NamedTuple
 from local_nodes import cpu_s, free_base_port, say
 
 JOINED_SHARE = 3 / 4
+PREPARATION_S = 2
+"""The load generator starts, writes its keys and warms up before it measures."""
 
 
 class Figures(NamedTuple):
@@ -106,25 +108,24 @@ class Cluster:
         if not rate:
             yield report
             return
-        options = ["--workload", "mixed", "--rate", str(rate), "--seconds", "3600", "--windows", "0.1"]
+        options = ["--workload", "mixed", "--rate", str(rate), "--seconds", "3600", "--warm-up", "1"]
         options += ["--keys", "2000", "--value-bytes", "100", "--bucket", "other", *self._node]
         with subprocess.Popen([*self._quorate, "bench", *options], stdout=subprocess.PIPE) as load:
-            assert load.stdout is not None
-            lines = [load.stdout.readline()]
-            reader = threading.Thread(target=lines.extend, args=[load.stdout])
-            reader.start()
             try:
+                time.sleep(PREPARATION_S)
                 yield report
             finally:
                 load.terminate()
-                reader.join()
+            lines = load.communicate()[0].splitlines()
+        if not lines:
+            raise SystemExit("the load generator had not begun to measure; use more keys")
         report.update(json.loads(lines[-1]))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", metavar="PYTHON")
-    parser.add_argument("--sizes", default="100:200000,1000:100000", help="bytes of a value:number of keys, …")
+    parser.add_argument("--sizes", default="100:120000,1000:100000", help="bytes of a value:number of keys, …")
     parser.add_argument("--rate", type=int, default=2_000, help="of the clients' operations; 0: no clients")
     parser.add_argument("--rounds", type=int, default=1)
     options = parser.parse_args()
