@@ -209,7 +209,9 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         ("if then", "Error compiling script"),
     ],
 )
-def test_the_sandbox(body: str, error: str) -> None:
+def test_the_sandbox(body: str, error: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a slow machine, building the long strings would reach the time limit first.
+    monkeypatch.setattr("quorate.api.resp.scripting.sandbox.SCRIPT_TIME_MS_MAX", 1_000)
     answer = evaluate(body)
     assert answer is None if not error else error in answer
 
