@@ -1,6 +1,6 @@
 """What commands cost in a large collection and in a small one, and what they do to other keys.
 
-    python benchmarks/collection_sizes.py [--members 1000000] [--jobs 500000] [--seconds 2]
+    python benchmarks/collection_sizes.py [--members 1000000] [--jobs 500000] [--seconds 1]
 
 Three nodes (rocksdb), one command at a time, each on a random member. Small and large take turns. It prints the median
 latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large collections
@@ -14,10 +14,10 @@ import random
 import statistics
 import tempfile
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from time import perf_counter
+from time import perf_counter, sleep
 
 from local_nodes import Nodes, cpu_s, running, say
 from redis import Redis, ResponseError
@@ -25,6 +25,10 @@ from redis import Redis, ResponseError
 SMALL = 100
 MEMBERS_PER_WRITE = 1_000
 ROUNDS = 3
+SETTLING_S = 10
+"""After the fill, the nodes remove the pages that it has replaced."""
+BUCKETS = ("siblings", "none")
+VALUE = "value"
 JOB = bytes(1_000)
 Step = Callable[[Redis, str, str], object]
 COMMANDS: dict[str, tuple[str, Step]] = {
@@ -59,10 +63,23 @@ def fill(size: int, count: Callable[[], object], add: Callable[[range], object])
                 raise
 
 
-def fill_both(redis: Redis, bucket: str, size: int) -> None:
-    hash_, zset = f"{bucket}:hash{size}", f"{bucket}:zset{size}"
-    fill(size, partial(redis.hlen, hash_), lambda new: redis.hset(hash_, mapping={member(at): "value" for at in new}))
-    fill(size, partial(redis.zcard, zset), lambda new: redis.zadd(zset, {member(at): at / size for at in new}))
+def fill_all(address: str, members: int) -> None:
+    """Keys with different coordinators fill faster side by side."""
+
+    def fill_one(key: str, size: int) -> None:
+        with connect(address) as redis:
+            if "hash" in key:
+                fill(
+                    size, partial(redis.hlen, key), lambda new: redis.hset(key, mapping={member(n): VALUE for n in new})
+                )
+            else:
+                fill(size, partial(redis.zcard, key), lambda new: redis.zadd(key, {member(n): n / size for n in new}))
+
+    sizes = {
+        f"{bucket}:{kind}{size}": size for size in (SMALL, members) for kind in ("zset", "hash") for bucket in BUCKETS
+    }
+    with ThreadPoolExecutor(len(sizes)) as pool:
+        list(pool.map(fill_one, sizes, sizes.values()))
 
 
 def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
@@ -97,7 +114,7 @@ def change_large(address: str, size: int, seconds: float) -> None:
 
     def change() -> None:
         kind, step = COMMANDS[random.choice(("HSET", "ZADD"))]
-        on_random_member(redis, step, f"{random.choice(('siblings', 'none'))}:{kind}", size)
+        on_random_member(redis, step, f"{random.choice(BUCKETS)}:{kind}", size)
 
     times_ms(change, seconds)
 
@@ -131,7 +148,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--members", type=int, default=1_000_000)
     parser.add_argument("--jobs", type=int, default=500_000)
-    parser.add_argument("--seconds", type=float, default=2.0, help="for each command and size")
+    parser.add_argument("--seconds", type=float, default=1.0, help="for each command and size")
     options = parser.parse_args()
     sizes = (SMALL, options.members)
     with (
@@ -140,10 +157,13 @@ def main() -> None:
         connect(nodes.address()) as redis,
     ):
         say(f"{SMALL} -> {options.members:,} members")
-        for conflicts in ("siblings", "none"):
+        for conflicts in BUCKETS:
             redis.execute_command("KV.BUCKET", conflicts, f"conflicts={conflicts}")
-            for size in sizes:
-                fill_both(redis, conflicts, size)
+        began_s = perf_counter()
+        fill_all(nodes.address(), options.members)
+        say(f"filled in {perf_counter() - began_s:.0f} s")
+        sleep(SETTLING_S)
+        for conflicts in BUCKETS:
             for name, (kind, step) in COMMANDS.items():
                 steps = [partial(on_random_member, redis, step, f"{conflicts}:{kind}", size) for size in sizes]
                 compare(nodes, f"{name}, {conflicts}", list(steps), options.seconds)

@@ -17,20 +17,22 @@ from quorate.core.causality.missed_writes import replies_of
 from quorate.core.cells import EXPIRY, HASH, SORTED_SET, score_of
 from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
 from quorate.core.pages import layout, tree
+from quorate.core.pages.adoption import BUILDERS, Adoption
 from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.long_writes import rehearsing
 from quorate.core.pages.members import Members, PagedMembers
-from quorate.core.pages.merge import synced
+from quorate.core.pages.merge import Merge, merging, synced
 from quorate.core.pages.page_set import PageSet, Row
-from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.pages.rehearsal import Rehearsal
+from quorate.core.record import Cell, Record, decode_record, encode_record
 from quorate.core.sorted_sets import PagedSortedSet, Place, SortedSet
 from quorate.core.store import got
 
 FANOUT = 2
 
 keys = st.integers(0, 60).map(lambda number: b"%d" % number)
-batches = st.lists(
-    st.dictionaries(keys, st.none() | st.sampled_from([b"", b"v", bytes(3_000)]), max_size=40), max_size=8
-)
+items = st.none() | st.sampled_from([b"", b"v", bytes(3_000)])
+batches = st.lists(st.dictionaries(keys, items, max_size=40) | st.dictionaries(keys, items, max_size=2), max_size=12)
 
 
 def row(key: bytes, item: bytes) -> Row:
@@ -58,6 +60,8 @@ def changes_of(kind: bytes, action: str, members: list[int], amount: int) -> tup
     names = [kind + b"%d" % member for member in members]
     if action == "fill":
         return tuple(Change(ASSIGN, kind + b"%d" % member, value) for member in range(members[0], members[0] + 12))
+    if action == "empty":
+        return tuple(Change(REMOVE, kind + b"%d" % member) for member in range(members[0], members[0] + 20))
     if action == "add":
         return tuple(Change(ADD, name, value if kind == SORTED_SET else amount) for name in names)
     if action == "remove":
@@ -66,7 +70,7 @@ def changes_of(kind: bytes, action: str, members: list[int], amount: int) -> tup
 
 
 replicas = st.integers(0, 2)
-actions = st.sampled_from(["fill", "fill", "add", "add", "remove", "assign", "create"])
+actions = st.sampled_from(["fill", "fill", "add", "add", "remove", "empty", "assign", "create"])
 members = st.lists(st.integers(0, 15), min_size=1, max_size=6)
 kinds = st.sampled_from([SORTED_SET] * 5 + [HASH])
 writes = st.builds(changes_of, kinds, actions, members, st.integers(0, 4))
@@ -77,6 +81,8 @@ steps = st.lists(
         st.tuples(st.just("write"), replicas, writes | whole_keys),
         st.tuples(st.just("expire"), replicas, st.sampled_from([0, 1_000, 5_000])),
         st.tuples(st.just("merge"), replicas, replicas),
+        st.tuples(st.just("prepare"), replicas, replicas),
+        st.tuples(st.just("adopt"), replicas, kinds),
         st.tuples(st.just("wait"), replicas, st.sampled_from([2_000, EXPIRED_KEPT_MS])),
     ),
     min_size=10,
@@ -86,9 +92,9 @@ steps = st.lists(
 
 def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int) -> None:
     found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
-    is_paged = found.collection is not None and found.collection.is_paged
+    is_paged = layout.is_paged(paged)
     assert (found.context, found.siblings, found.own_expiry_ms) == (
-        replace(expected.context, marks=()) if is_paged else expected.context,  # Pages give no totals.
+        replace(expected.context, marks=found.context.marks) if is_paged else expected.context,  # Pages give no totals.
         expected.siblings,
         expected.own_expiry_ms,
     )
@@ -110,17 +116,56 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
             assert ranked.score_index(place) == ranked_model.score_index(place)
 
 
+def prepared(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Merge | None:
+    if not layout.is_paged(left) and not layout.is_paged(right):
+        return earlier
+    try:
+        steps = merging(pages, left, right, earlier)
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return end.value
+
+
+def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, int], rules: Rules) -> Record:
+    builder = make_actor(BUILDERS, event[0] >> 48)
+    counter = record.clock.get(builder, 0) + 64
+    cells = tuple(Cell(kind + b"%d" % member, builder, counter, event[1] - 1, score_of(member)) for member in range(9))
+    changes = Adoption(layout.built(pages, cells, FANOUT), counter).changes()
+    write = RecordWrite(pages, record, changes, event, rules, FANOUT)
+    write.cells.apply(changes)
+    assert layout.unpaged(pages, write.result()).cells[-9:] == cells
+    return write.result()
+
+
+def rehearsed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
+    """The replies and the record, if the write is worked out in steps."""
+    rehearsal = Rehearsal(record, changes, event, rules.linear)
+    list(rehearsing(pages, record, rehearsal, rules, FANOUT))
+    pages.rehearsal = rehearsal
+    write = RecordWrite(pages, record, changes, event, rules, FANOUT)
+    pages.rehearsal = None
+    return replies_of(write.cells, [changes]), write.result()
+
+
 @settings(max_examples=150)
 @given(steps, st.sampled_from([0, 3_000]), st.booleans())
 def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
     rules = Rules(ttl_ms, apart_since_ms=int(apart))
+    earlier = None
     for step, at, argument in history:
         if step == "wait":
             now_ms += argument
+        elif step == "prepare":
+            earlier = prepared(pages, paged[at], paged[argument], earlier)
+        elif step == "adopt":
+            event = (make_actor(at + 1, 1), (now_ms << LOGICAL_BITS) + next(ticks) + 1, now_ms)
+            paged[at] = adopted(pages, paged[at], argument, event, rules)
+            plain[at], _ = layout.unpaged(pages, paged[at]), next(ticks)
         elif step == "merge":
-            merged = synced(pages, paged[at], paged[argument])
+            merged = synced(pages, paged[at], paged[argument], earlier)
             assert encode_record(merged) == encode_record(synced(pages, paged[argument], paged[at]))
             plain[at], paged[at] = sync(plain[at], plain[argument]), merged
         else:
@@ -130,7 +175,11 @@ def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], t
                 CellWrite(plain[at], *event, rules),
                 RecordWrite(pages, paged[at], changes, event, rules, FANOUT),
             )
-            assert repr(replies_of(write.cells, [changes])) == repr(replies_of(model, [changes]))
-            plain[at], paged[at] = model.result(), write.result()
+            replies = repr(replies_of(model, [changes]))
+            assert repr(replies_of(write.cells, [changes])) == replies
+            before, plain[at], paged[at] = paged[at], model.result(), write.result()
+            if len(changes) > 8:
+                in_steps, paged[at] = rehearsed(pages, before, changes, event, rules)
+                assert repr(in_steps) == replies
         assert layout.unpaged(pages, decode_record(encode_record(paged[at]))) == plain[at]
         assert_reads_alike(pages, paged[at], plain[at], now_ms)

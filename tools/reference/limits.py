@@ -44,7 +44,7 @@ _DATA: Final = (
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only. At feature level 1, a collection has the limit of one write."),
     ("One write of a collection", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",
-     "Also limits `COPY`, `RENAME`, and reading a collection as one value."),
+     "Also limits reading a collection as one value, and below feature level 3 `COPY` and `RENAME`."),
     ("One read of a collection", _size(limits.COLLECTION_READ_BYTES_MAX), "Scan it, or read a range."),
     ("Field name or member", _size(limits.CELL_NAME_BYTES_MAX), ""),
     ("Lifetime", _time(buckets.TTL_S_MAX * 1000), ""),

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
-from quorate.core.limits import CHANGES_MAX
+from quorate.core.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.ranges import Amount, Body
 from quorate.core.record_types import CellName, CellValue
 
@@ -41,6 +41,9 @@ CLAIM_TARGET: Final = 9
 """The same, to move a value into the key."""
 RELEASE: Final = 10
 """End the claim. Answered by 1 if it had lasted, else 0."""
+ADOPT: Final = 11
+"""After a `CLEAR`: give the key a tree that was built beforehand (`core.pages.adoption`). The name is its type, or
+empty if there is none. Only a lifetime may follow. From feature level 3."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -62,7 +65,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
     cell at the same time may both be told that they were."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=RELEASE)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=ADOPT)]
     name: CellName
     value: CellValue = None
     conditions: Annotated[int, Meta(ge=0, le=31)] = 0
@@ -88,8 +91,19 @@ def writes_stream(changes: tuple[Change, ...]) -> bool:
     return bool(changes) and STREAM in (changes[0].name[:1], changes[min(1, len(changes) - 1)].name[:1])
 
 
+def is_long(changes: tuple[Change, ...]) -> bool:
+    """True if a write of these is worked out in steps (`core.pages.long_writes`)."""
+    return len(changes) > CHANGES_PER_TURN_MAX
+
+
+def adopts(changes: tuple[Change, ...]) -> bool:
+    return len(changes) > 1 and changes[1].action == ADOPT
+
+
 def are_possible(changes: tuple[Change, ...]) -> bool:
     """Could a node ask for these? What a peer forwards may be anything that has the right types."""
+    if adopts(changes):
+        return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_possible(one) for one in changes[2:])
     return all(map(_is_possible, changes))
 
 
@@ -97,6 +111,8 @@ def _is_possible(change: Change) -> bool:
     kind, value = change.name[:1], change.value
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
+    if change.action == ADOPT:
+        return False
     if change.action == REMOVE_SEEN:
         return isinstance(value, bytes)
     if change.action in (CLAIM_SOURCE, CLAIM_TARGET, RELEASE):

@@ -57,6 +57,10 @@ PAGED_KEYS_NOTED_MAX: Final = 16_384
 """Keys for which a node counts the bytes of pages that it writes."""
 CHANGES_MAX: Final = CELLS_MAX + 2
 """Cells that one write changes. The largest collection can be copied, with its lifetime, to a key that held another."""
+CHANGES_PER_TURN_MAX: Final = 256
+"""A write with more is worked out in steps, between which other requests run."""
+CHANGES_PER_MS_MIN: Final = 2
+"""Such a write has more time than other requests: enough for this rate."""
 RANKED_MEMBERS_MIN: Final = 100
 """Of a sorted set whose order by score is remembered after a read."""
 RANKED_MEMBERS_MAX: Final = 2 * CELLS_MAX

@@ -612,6 +612,16 @@ class PagesAsk(_Message, frozen=True, tag=71):
     """Also send the first and the last page of each level below."""
 
 
+class PagesOffer(_Message, frozen=True, tag=73):
+    """Fetch and keep the trees that the sender is building for a write. The answer is a `WriteReply`. From level 3."""
+
+    id: Count
+    key: StorageKey
+    roots: PageIds
+    holder: Annotated[int, Meta(ge=1)]
+    """Names the build. Its earlier trees are not needed any more."""
+
+
 class PagesReply(_Reply, frozen=True, tag=72):
     """Those of the pages that the sender has, and that fit into one reply."""
 
@@ -817,5 +827,6 @@ Message = (
     | FarWrite
     | PagesPush
     | PagesAsk
+    | PagesOffer
     | PagesReply
 )

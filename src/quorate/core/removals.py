@@ -19,7 +19,7 @@ from typing import Final
 
 from quorate.core.causality.actor import member_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.core.store import PutRequest
 
 NEEDS_REPLICA: Final = (
@@ -42,7 +42,7 @@ def is_removal(request: PutRequest) -> bool:
     action = last.action
     if action == CLEAR or (action == EXCHANGE and last.value is None):
         return True
-    if len(changes) == 1 and _sets_expiry(last):
+    if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
         return True
     return any(_removes(change.action) for change in changes)
 

@@ -15,10 +15,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from quorate.core.changes import Outcomes
+from quorate.core.changes import Outcomes, adopts
 from quorate.core.record_types import Context, KeyName, Step
 
 if TYPE_CHECKING:
+    from quorate.core.pages.adoption import Builder
     from quorate.core.store import Failure, GetResult, PutRequest
 
 # The actions of a `core.record_types.Step`.
@@ -65,9 +66,14 @@ def needs_lasting_marks(step: Step | None) -> bool:
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
-    """Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on."""
+    """Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on.
+
+    A write that adopts a tree cannot be an intent (`core.pages.adoption`).
+    """
     conditional = [write for write in writes if write.condition]
-    return min(conditional, key=lambda write: (write.delivery is None, write.bucket, write.key))
+    return min(
+        conditional, key=lambda write: (not adopts(write.changes), write.delivery is None, write.bucket, write.key)
+    )
 
 
 class CommitRequest(NamedTuple):
@@ -144,6 +150,10 @@ class Transactions(Protocol):
 
     def receipts_last_ms(self) -> int:
         """After this time, a receipt may have been collected with the tombstone that holds it."""
+        ...
+
+    def builder(self) -> Builder | None:
+        """How to write a large collection in steps. None: the cluster is below feature level 3."""
         ...
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

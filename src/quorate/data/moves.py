@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from quorate.core import seen
 from quorate.core.cells import COUNTER, assigned_again
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.core.pages.adoption import HAS_CHANGED, Adoption
 from quorate.core.record_types import Cells
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
 from quorate.data.keys import Key, require_lasting_kind
@@ -26,6 +27,7 @@ from quorate.data.transactions.runner import atomically_across
 T = TypeVar("T")
 
 _NO_TURN: Final = "the coordinator of a key did not answer, and nothing was moved"
+_COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
 
 
@@ -72,7 +74,7 @@ def _is_level_2(session: Session) -> bool:
 
 async def remove(session: Session, source: Key, read: GetResult | Cells) -> None:
     """Remove a whole value or some cells, as they were `read`. What was written or added since then stays."""
-    session.progress = "the value was copied, but may still be in the old key; read both keys"
+    session.progress = _COPIED
     if isinstance(read, GetResult) and read.collection is not None:
         read = read.collection.cells
     by_version = _is_level_2(session) and not session.is_register(source)
@@ -84,6 +86,26 @@ async def remove(session: Session, source: Key, read: GetResult | Cells) -> None
         return
     if session.is_register(source) and not all(result.outcomes):
         raise Failed(_RACED)  # The new value may have been computed from the one that was copied.
+
+
+async def remove_large(
+    session: Session, source: Key, read: GetResult, cells: Callable[[int, int], Operation[Cells]], step: int
+) -> None:
+    """As `remove`, for a paged collection whose members `cells(begin, end)` gives.
+
+    One write removes it if the key is still as it was `read`. Otherwise each write removes `step` members.
+    """
+    session.progress = _COPIED
+    try:
+        await session.put(PutRequest(*source, changes=Adoption(seen=read.context.clock).changes()))
+    except Failed as error:
+        if error.failure.message != HAS_CHANGED:
+            raise
+        begin = 0
+        while part := await cells(begin, begin + step):
+            await remove(session, source, part)
+            await session.pause()
+            begin += step
 
 
 def _by_version(read: GetResult | Cells) -> tuple[Change, ...]:

@@ -18,7 +18,7 @@ from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTE
 from quorate.core.pages.layout import paged_in, roots_of
 from quorate.core.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.core.pages.page_set import PagesMissing
-from quorate.core.record_types import Cell
+from quorate.core.record_types import Cell, Cells
 from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
@@ -83,18 +83,24 @@ async def in_parts(
     return found
 
 
-def if_one_write(
-    spans: Sequence[range], step: int, read: Callable[[int, int], Sequence[T]], size_of: Callable[[Sequence[T]], int]
+async def if_one_write(
+    session: Session,
+    spans: Sequence[range],
+    step: int,
+    read: Callable[[int, int], Sequence[T]],
+    size_of: Callable[[Sequence[T]], int],
 ) -> list[T] | None:
-    """The members in `spans`, unless one write cannot hold them. Raises `PagesMissing`."""
+    """As `in_parts`. None: one write cannot hold the members in `spans`."""
     if sum(map(len, spans)) > CELLS_MAX:
         return None
     found: list[T] = []
     size_bytes = 0
     for span in spans:
         for begin in span[::step]:
+            if begin > span.start:
+                await session.pause()
             try:
-                part = read(begin, min(begin + step, span.stop))
+                part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
             except CallerError:  # They are too large even for one read.
                 return None
             found += part
@@ -114,22 +120,31 @@ def size_in_pages(found: GetResult) -> int:
     return paged_in(collection.cells[0]).size_bytes if collection is not None and collection.is_paged else 0
 
 
+async def each_part(session: Session, found: Members, take: Callable[[Cells], None]) -> None:
+    """Call `take` with all cells, some members at a time. Other requests run in between."""
+    if not isinstance(found, PagedMembers):
+        take(found.cells)
+        return
+    size_bytes = await fetching(session.store, lambda: found.shown.size_bytes)
+    if size_bytes > COLLECTION_READ_BYTES_MAX:
+        raise CallerError(TOO_MUCH)
+    session.hold(size_bytes)
+    step = found.chunk_members()
+    for begin in range(0, len(found), step):
+        if begin:
+            await session.pause()
+        take(await fetching(session.store, partial(found.slice, begin, begin + step)))
+    session.hold(-size_bytes)
+
+
 async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
     """`found` with all cells of its collection. Other requests run in between."""
     collection = found.collection
     if collection is None or not collection.is_paged:
         return found
-    paged = members(session.store, key, collection)
-    size_bytes = await fetching(session.store, lambda: paged.shown.size_bytes)
-    if size_bytes > COLLECTION_READ_BYTES_MAX:
-        raise CallerError(TOO_MUCH)
-    session.hold(size_bytes)
-    cells: list[Cell] = []
-    step = paged.chunk_members()
-    for begin in range(0, len(paged), step):
-        if begin:
-            await session.pause()
-        cells += await fetching(session.store, partial(paged.slice, begin, begin + step))
+    paged, cells = members(session.store, key, collection), list[Cell]()
+    await each_part(session, paged, cells.extend)
+    session.hold(paged.shown.size_bytes)
     return replace(found, collection=replace(collection, cells=tuple(cells), marks=()) if cells else None)
 
 

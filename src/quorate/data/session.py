@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from msgspec.structs import replace
 
 from quorate.core import steps
-from quorate.core.changes import REMOVE, writes_stream
+from quorate.core.changes import REMOVE, is_long, writes_stream
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.keyspace import ALL_BUCKETS
 from quorate.core.store import (
@@ -71,6 +71,7 @@ class Session:
         """Set inside a transaction, where it is also the `store`."""
         self.in_script = False
         """Lua has called the command, and cannot wait."""
+        self.script_is_late: Callable[[], bool] = _never
         self.has_written = False
         self.progress = ""
         """Describes the part that is done, for the error if the command fails now."""
@@ -153,6 +154,9 @@ class Session:
         require(self.account, Need.WRITE, request.bucket)
         if writes_stream(request.changes):  # Copies and imports write streams too.
             require_streams(self.database.store, [(request.bucket, request.key)])
+        if self.workspace is not None and is_long(request.changes) and not self.in_script:
+            for _ in self.workspace.rehearsing(request):
+                await self.pause()
         options = self._options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
@@ -181,8 +185,13 @@ class Session:
         return _checked(answer)
 
     async def pause(self, delay_ms: float = 0) -> None:
-        """Let other requests run, unless this is a command of a script. A transaction's copies stay as they are."""
+        """Let other requests run. A transaction's copies stay as they are.
+
+        A command of a script cannot wait. It raises `CallerError` here if the script has used up its time.
+        """
         if self.in_script:
+            if self.script_is_late():
+                raise CallerError("the script has run for too long")
             return
         scheduler = self.database.scheduler
 

@@ -23,6 +23,7 @@ from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Contested, PartialWrite
 from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.record_types import Record
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
 from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest
@@ -443,6 +444,11 @@ class Node:
     def _make_pages(self) -> None:
         self.page_transfer = PageTransfer(self.ports, self.fence, self.view, self.peers, self.storage.pages)
         self.page_collector = PageCollector(self.ports, self.fence, self.load, self.storage, self.page_transfer)
+        self.storage.pages.own_record = self._merged_record
+
+    def _merged_record(self, key: bytes) -> Record | None:
+        """Copies of a key in a `conflicts=none` bucket replace each other, and are not merged."""
+        return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
     def _make_transactions(self) -> None:
         self.backup_pause = BackupPause(self.ports, self.storage.registers)

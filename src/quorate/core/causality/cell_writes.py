@@ -19,6 +19,7 @@ from quorate.core.causality.version_vectors import covers
 from quorate.core.changes import (
     ADD,
     ADDED,
+    ADOPT,
     ASSIGN,
     CHANGED,
     CLAIM_SOURCE,
@@ -98,6 +99,8 @@ class CellWrite:
         self._resets: list[bytes] = []
         self.changed = False
         """Is there anything to store?"""
+        self.rehearsed: list[Outcome] | CallerError | None = None
+        """The result of `apply`, if it was worked out before (`core.pages.long_writes`)."""
         self._shown: bytes | None = None
         """The type that readers see; None: to be found out."""
         self._growth = (0, 0)
@@ -114,7 +117,11 @@ class CellWrite:
 
     def apply(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Make these changes, all or none of them. Raises `CallerError`, `WrongType`."""
-        event = self.event
+        event, rehearsed = self.event, self.rehearsed
+        if rehearsed is not None:
+            if isinstance(rehearsed, CallerError):
+                raise rehearsed
+            return rehearsed
         if changes[0].action >= CLAIM_SOURCE:
             return [1]  # It has only waited for earlier writes.
         if changes[0].action != CLEAR:
@@ -185,7 +192,8 @@ class CellWrite:
 
     def _apply(self, change: Change) -> Outcome:
         name, action = change.name, change.action
-        if action == CLEAR:
+        if action in (CLEAR, ADOPT):
+            self.changed |= action == ADOPT and bool(name)  # `core.pages.excerpts.RecordWrite` adds the tree.
             return self._clear()
         if action == EXCHANGE:
             return self._exchange(change)

@@ -14,11 +14,11 @@ from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.cells import EXPIRY, amount_in, cells_of_type, value_cells
-from quorate.core.changes import CLEAR, EXCHANGE, Change
+from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, Change
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import PAGE_BYTES_MAX
-from quorate.core.pages import layout, tree
+from quorate.core.pages import adoption, layout, tree
 from quorate.core.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Record
@@ -41,7 +41,7 @@ def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterabl
             return record
     known = len(pages.made)
     others, trees = layout.split(pages, record.cells, fanout)
-    _refuse_oversized_pages(pages, known)
+    refuse_oversized_pages(pages, known)
     return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
 
 
@@ -49,7 +49,7 @@ def _is_large(change: Change) -> bool:
     return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL
 
 
-def _refuse_oversized_pages(pages: PageSet, known: int) -> None:
+def refuse_oversized_pages(pages: PageSet, known: int) -> None:
     """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
     made = reversed(pages.made.values())
     if any(len(next(made)[1]) > PAGE_BYTES_MAX for _ in range(len(pages.made) - known)):
@@ -159,7 +159,7 @@ class Excerpt:
             elif len(kept) < len(stand_ins):
                 top, before = self._without_expired(top, built_on), {}
             trees.append(layout.changed(pages, top, before, after, self._fanout))
-        _refuse_oversized_pages(pages, known)
+        refuse_oversized_pages(pages, known)
         others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
         if sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
             cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
@@ -176,7 +176,7 @@ class Excerpt:
 class RecordWrite:
     """A write of cells on a record of either form. Apply `changes` to `cells`, and then call `result`."""
 
-    __slots__ = ("_changes", "_excerpt", "_fanout", "_pages", "cells")
+    __slots__ = ("_adoption", "_changes", "_excerpt", "_fanout", "_pages", "_rehearsed", "cells")
 
     def __init__(
         self,
@@ -189,11 +189,24 @@ class RecordWrite:
         size_bytes: int = -1,
     ) -> None:
         """`event`: its actor, its HLC time, and the time in milliseconds. `fanout` 0: a record that is not paged stays
-        so. Raises `PagesMissing`."""
+        so. Raises `PagesMissing`, `CallerError`."""
         self._pages, self._changes, self._fanout = pages, changes, fanout if rules.level > 1 else 0
         self._excerpt = None
+        self._adoption: adoption.Adoption | None = None
         actor, time, now_ms = event
-        if record is not None and is_paged(record):
+        if len(changes) > 1 and changes[1].action == ADOPT:
+            self._adoption = adoption.checked(changes[1], record)
+            if self._adoption.top is not None:
+                time = max(time, self._adoption.top.time + 1)
+        self._rehearsed: Record | None = None
+        rehearsal = pages.rehearsal
+        if rehearsal is not None and rehearsal.fits(record, changes, actor, rules.linear):
+            _, time, now_ms = rehearsal.event
+            empty = Record({} if record is None else record.clock, [])
+            self._rehearsed = rehearsal.result or record or empty
+            self.cells = CellWrite(empty, actor, time, now_ms, rules)
+            self.cells.rehearsed, self.cells.changed = rehearsal.outcomes, rehearsal.result is not None
+        elif record is not None and is_paged(record):
             self._excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
             self.cells = CellWrite(self._excerpt.records[0], actor, time, now_ms, rules, -1, self._excerpt.beside)
         else:
@@ -201,9 +214,19 @@ class RecordWrite:
 
     def result(self) -> Record:
         """Raises `PagesMissing`, `CallerError`."""
+        if self._rehearsed is not None:
+            return self._rehearsed
+        if self._adoption is not None and self._adoption.top is not None:
+            return self._adopted(self._adoption.top, self._adoption.counter)
         if self._excerpt is None:
             return paged_if_large(self._pages, self.cells.result(), self._fanout, self._changes)
         return self._excerpt.whole(self.cells.result(), self._excerpt.records[0])
+
+    def _adopted(self, top: Cell, counter: int) -> Record:
+        event = self.cells.event
+        event.since = top.time  # Cells from before the beginning of their generation would count as expired.
+        record = event.result(None, (top,), event.counter)
+        return Record({**record.clock, top.actor: counter}, record.siblings, record.cells)
 
 
 def _is_regular(record: Record, now_ms: int) -> bool:

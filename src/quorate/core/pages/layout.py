@@ -107,6 +107,12 @@ def paged_bytes(record: Record | None) -> int:
     return sum([cell.value.size_bytes for cell in cells if isinstance(cell.value, Paged)])
 
 
+def paged_rows(record: Record | None) -> int:
+    """The number of rows in the leaves of all its trees."""
+    cells = record.cells if record is not None and is_paged(record) else ()
+    return sum([cell.value.count * (2 if cell.value.order else 1) for cell in cells if isinstance(cell.value, Paged)])
+
+
 def by_name(cells: Iterable[Cell]) -> Named:
     return {name: tuple(group) for name, group in groupby(cells, _name)}
 
@@ -148,11 +154,19 @@ def changed(pages: PageSet, top: Cell | None, before: Named, after: Named, fanou
     gone = [cell for name in names for cell in before.get(name, ())]
     new = [cell for name in names for cell in after.get(name, ())]
     order = old.order
-    if kind == SORTED_SET:
+    if kind == SORTED_SET and pages.backlog is not None:
+        if top is None:
+            pages.backlog.clear()
+        pages.backlog.update(_order_edits(names, before, after))
+    elif kind == SORTED_SET:
         order = tree.edited(pages, order, _order_edits(names, before, after), old.fanout)
     _, _, count, oldest, newest = tree.summary(pages, root)
     size_bytes, writers = old.size_bytes - size_of(gone) + size_of(new), _writers(old, gone, new)
     return Cell(kind, writers[0][0], 1, newest, Paged(root, order, count, size_bytes, oldest, writers, old.fanout))
+
+
+def with_order(top: Cell, order: bytes) -> Cell:
+    return msgspec.structs.replace(top, value=msgspec.structs.replace(paged_in(top), order=order))
 
 
 def built(pages: PageSet, cells: Cells, fanout: int) -> Cell | None:

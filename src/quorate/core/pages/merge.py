@@ -1,67 +1,181 @@
-"""`sync` for records that may be paged. It reads only the pages in which they differ."""
+"""`sync` for records that may be paged. It reads only the pages in which they differ.
+
+A merge of very different copies takes many steps, and both copies may change meanwhile. The next merge then starts
+from the result (`Merge`), and looks only at the members that have changed.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain, islice
+from typing import NamedTuple
 
 from quorate.core.causality.cells import sync_cells
 from quorate.core.causality.dotted_version_vectors import context_of, sync
 from quorate.core.pages import layout, tree
+from quorate.core.pages.adoption import is_builder
 from quorate.core.pages.layout import Named, cells_in, is_paged, paged_in
+from quorate.core.pages.long_edits import LongEdit, scattered_per_step
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import Cell, Cells, Record, VersionVector
 
+Trees = dict[bytes, Cell]
+"""Type → the cell that stands for its tree."""
+_Changes = Iterator[tuple[Named, Named]]
+"""For each step, the cells before and after."""
 
-def synced(pages: PageSet, left: Record, right: Record) -> Record:
+
+class _Side(NamedTuple):
+    clock: VersionVector
+    trees: Trees
+
+    def root(self, kind: bytes) -> bytes:
+        return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
+
+
+class Merge(NamedTuple):
+    """A finished merge."""
+
+    record: Record
+    sides: tuple[_Side, _Side]
+    trees: Trees
+
+    @property
+    def roots(self) -> list[bytes]:
+        """Of all trees that a later merge needs."""
+        return _roots([self.trees, *[side.trees for side in self.sides]])
+
+
+def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
     """The very object `left`, or else `right`, if the result equals it. Raises `PagesMissing`.
 
     Copies with the same cells must end with the same bytes, so the result is paged if either side is.
     """
     if not is_paged(left) and not is_paged(right):
         return sync(left, right)
+    steps = merging(pages, left, right, earlier)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            merge: Merge = end.value
+            return merge.record
+
+
+def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
+    """The steps of `synced`, if a side is paged. Each yields the roots that the next one needs."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
     (left_cells, mine), (right_cells, theirs) = [layout.split(pages, side.cells, fanout) for side in (left, right)]
     head = sync(Record(left.clock, left.siblings, left_cells), Record(right.clock, right.siblings, right_cells))
-    # The later side usually lacks little, so its tree is the one to edit.
-    sides = [(mine, left.clock), (theirs, right.clock)]
-    (base, clock), (other, other_clock) = sides[::-1] if context_of(left).time < context_of(right).time else sides
-    trees = {
-        kind: top
-        for kind in sorted({*mine, *theirs})
-        if (top := _merged(pages, base.get(kind), clock, other.get(kind), other_clock, fanout))
-    }
+    sides = (_Side(left.clock, mine), _Side(right.clock, theirs))
+    earlier = _if_valid(earlier, sides, fanout)
+    trees: Trees = {}
+    for kind in sorted({*mine, *theirs}):
+        # The later side usually lacks little, so its tree is the one to edit.
+        base, other = sides[::-1] if context_of(left).time < context_of(right).time else sides
+        top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
+        edit = LongEdit(pages, top, fanout)
+        for _ in chain(chain.from_iterable(edit.change(*change) for change in changes), edit.settle()):
+            yield [*edit.roots, *_roots([trees, mine, theirs]), *([] if earlier is None else earlier.roots)]
+        if edit.top is not None:
+            trees[kind] = edit.top
     same = [
         side
         for side, cells, own in ((left, left_cells, mine), (right, right_cells, theirs))
         if (head.clock, head.siblings, head.cells, trees) == (side.clock, side.siblings, cells, own)
     ]
     if same:
-        return max(same, key=is_paged)
-    return Record(head.clock, head.siblings, layout.joined(head.cells, trees.values()))
+        return Merge(max(same, key=is_paged), sides, trees)
+    return Merge(Record(head.clock, head.siblings, layout.joined(head.cells, trees.values())), sides, trees)
 
 
-def _merged(
-    pages: PageSet, base: Cell | None, clock: VersionVector, other: Cell | None, other_clock: VersionVector, fanout: int
-) -> Cell | None:
-    if base is None:
-        base, clock, other, other_clock = other, other_clock, base, clock
-    assert base is not None, "one side has the type"
-    if other is None:  # One side was deleted, or is new: no page has to be read.
-        actors = [actor for actor, _, _ in paged_in(base).writers]
-        if all(other_clock.get(actor, 0) >= clock[actor] for actor in actors):
-            return None
-        if not any(actor in other_clock for actor in actors):
-            return base
-    if paged_in(base).fanout != fanout:
-        base = layout.built(pages, layout.cells_since(pages, base), fanout)
-        assert base is not None
-    before: Named = {}
-    after: Named = {}
-    for mine, theirs in tree.differences(pages, paged_in(base).root, paged_in(other).root if other else tree.EMPTY):
-        held, offered = cells_in(mine) if mine else (), cells_in(theirs) if theirs else ()
-        cells = _standing(held, clock, offered, other_clock)
-        if cells != held:
-            name = (held or offered)[0].name
-            before[name], after[name] = held, cells
-    return layout.changed(pages, base, before, after, fanout)
+def _roots(several: Iterable[Trees]) -> list[bytes]:
+    return [root for trees in several for top in trees.values() for root in layout.roots_of((top,))]
+
+
+def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
+    """`earlier`, with its sides in the order of `sides`, if its result stands for members that have not changed.
+
+    That is so if each side knows as much as before of the events that the other one had.
+    """
+    if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
+        return None
+    for one, other in (earlier.sides, earlier.sides[::-1]):
+        if all(
+            min(now.clock.get(actor, 0), counter) == min(before.clock.get(actor, 0), counter)
+            for now, before, opposite in ((sides[0], one, other), (sides[1], other, one))
+            for actor, counter in opposite.clock.items()
+        ):
+            return earlier._replace(sides=(one, other))
+    return None
+
+
+def _plan(
+    pages: PageSet,
+    kind: bytes,
+    base: _Side,
+    other: _Side,
+    fanout: int,
+    earlier: Merge | None,
+    sides: tuple[_Side, _Side],
+) -> tuple[Cell | None, _Changes]:
+    """The tree to begin with, and its changes."""
+    for one, rest in ((base, other), (other, base)):
+        # One side was deleted, replaced or is new: no page has to be read.
+        if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
+            return one.trees.get(kind), iter(())
+    if earlier is not None:
+        return earlier.trees.get(kind), _changes_since(pages, kind, earlier, sides, fanout)
+    if kind not in base.trees:
+        base, other = other, base
+    top: Cell | None = base.trees[kind]
+    if paged_in(base.trees[kind]).fanout != fanout:
+        top = layout.built(pages, layout.cells_since(pages, base.trees[kind]), fanout)
+    return top, _differences(pages, kind, base, other, fanout)
+
+
+def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
+    """True if `side` has seen every cell in the tree of `owner`."""
+    writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
+    return all(side.clock.get(actor, 0) >= owner.clock[actor] for actor, _, _ in writers)
+
+
+def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
+    """True if it has seen none of them. All cells of a builder are from its last event (`adoption`)."""
+    writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
+    return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
+
+
+def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout: int) -> _Changes:
+    pairs = tree.differences(pages, base.root(kind), other.root(kind))
+    while step := list(islice(pairs, scattered_per_step(fanout))):
+        before: Named = {}
+        after: Named = {}
+        for mine, theirs in step:
+            held, offered = cells_in(mine) if mine else (), cells_in(theirs) if theirs else ()
+            cells = _standing(held, base.clock, offered, other.clock)
+            if cells != held:
+                name = (held or offered)[0].name
+                before[name], after[name] = held, cells
+        yield before, after
+
+
+def _changes_since(pages: PageSet, kind: bytes, earlier: Merge, sides: tuple[_Side, _Side], fanout: int) -> _Changes:
+    """The changes of the `earlier` result: the members that have changed on either side are merged again."""
+    (left, right), (old_left, old_right) = sides, earlier.sides
+    for now, old in ((left, old_left), (right, old_right)):
+        pairs = tree.differences(pages, old.root(kind), now.root(kind))
+        while names := [row[0] for one, two in islice(pairs, scattered_per_step(fanout)) if (row := one or two)]:
+            before, mine, theirs, old_mine = [
+                layout.named(pages, trees[kind], names) if kind in trees else {}
+                for trees in (earlier.trees, left.trees, right.trees, old_left.trees)
+            ]
+            if now is right:  # Those that have changed on both sides are done.
+                names = [name for name in names if mine.get(name) == old_mine.get(name)]
+            after = {
+                name: _standing(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock) for name in names
+            }
+            yield {name: before.get(name, ()) for name in names}, after
 
 
 def _standing(held: Cells, clock: VersionVector, offered: Cells, other_clock: VersionVector) -> Cells:

@@ -13,6 +13,7 @@ import msgspec
 from xxhash import xxh3_128_digest
 
 from quorate.core.errors import StorageError
+from quorate.core.pages.rehearsal import Rehearsal
 
 Row = tuple[bytes, bytes, int, int, int]
 """(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
@@ -71,7 +72,19 @@ def _nothing(page: bytes) -> Rows | None:
 class PageSet:
     """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
 
-    __slots__ = ("_load", "fetched", "fetched_bytes", "key", "made", "misses", "roots", "shown", "sources")
+    __slots__ = (
+        "_load",
+        "backlog",
+        "fetched",
+        "fetched_bytes",
+        "key",
+        "made",
+        "misses",
+        "rehearsal",
+        "roots",
+        "shown",
+        "sources",
+    )
 
     def __init__(self, key: bytes = b"", load: Callable[[bytes], Rows | None] = _nothing) -> None:
         self.key = key
@@ -89,6 +102,10 @@ class PageSet:
         self.fetched_bytes = 0
         self.misses = 0
         """How often pages had to be fetched."""
+        self.backlog: dict[bytes, Row | None] | None = None
+        """While this is set, edits of a sorted set's order by score are only added to it (`long_edits`)."""
+        self.rehearsal: Rehearsal | None = None
+        """Of the write that is about to run."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
@@ -110,10 +127,14 @@ class PageSet:
 
     def add(self, level: int, rows: Rows) -> Row:
         """Make a page. Returns the row that names it in its parent."""
+        return row_of(self.make(level, rows), rows)
+
+    def make(self, level: int, rows: Rows) -> bytes:
+        """The same. Returns its id."""
         encoded = _encode((level, rows))
         page = id_of(encoded)
         self.made[page] = (rows, encoded)
-        return row_of(page, rows)
+        return page
 
     def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
         """The ids of the pages that were made and belong to these trees, children before their parents."""

@@ -20,6 +20,8 @@ from quorate.core.pages.page_set import LEAF, PageSet, Row, Rows, row_of
 EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it has about this size at most. Part of the format."""
+_FEW_EDITS: Final = 2
+"""As many as a new score makes in the order by score."""
 
 Edits = Mapping[bytes, Row | None]
 """Key → its new row, or None to remove it."""
@@ -105,8 +107,10 @@ def written_since(pages: PageSet, root: bytes, time: int) -> Iterator[Row]:
         ids = below
 
 
-def differences(pages: PageSet, left: bytes, right: bytes) -> Iterator[tuple[Row | None, Row | None]]:
-    """The rows of each key in which two trees differ, in order. Shared pages are not read."""
+def differences(
+    pages: PageSet, left: bytes, right: bytes, after: bytes = EMPTY
+) -> Iterator[tuple[Row | None, Row | None]]:
+    """The rows of each key above `after` in which two trees differ, in order. Shared pages are not read."""
     mine, theirs = [[(LEAF - root[0] + 1, summary(pages, root))] if root else [] for root in (left, right)]
     while mine or theirs:
         one, other = mine[-1] if mine else None, theirs[-1] if theirs else None
@@ -114,19 +118,19 @@ def differences(pages: PageSet, left: bytes, right: bytes) -> Iterator[tuple[Row
             mine.pop()
             theirs.pop()
         elif one is not None and one[0] and (other is None or (one[0], other[1][0]) >= (other[0], one[1][0])):
-            _open(pages, mine)
+            _open(pages, mine, after)
         elif other is not None and other[0]:
-            _open(pages, theirs)
+            _open(pages, theirs, after)
         else:
             key = min([side[1][0] for side in (one, other) if side is not None])
             first, second = [side.pop()[1] if side and side[-1][1][0] == key else None for side in (mine, theirs)]
             yield first, second
 
 
-def _open(pages: PageSet, stack: list[tuple[int, Row]]) -> None:
+def _open(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
     """Replace the last (level, row) by the rows of its child."""
     level, row = stack.pop()
-    stack += [(level - 1, child) for child in reversed(pages.get(row[1]))]
+    stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]
 
 
 def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
@@ -135,6 +139,16 @@ def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
         return root
     if root and root not in pages.made:
         pages.sources[root] = None
+    if root and len(edits) <= _FEW_EDITS:
+        others = {}
+        for key, row in edits.items():
+            if (after := _edited_in_leaf(pages, root, key, row, fanout)) is None:
+                others[key] = row
+            else:
+                root = after
+        if not others:
+            return root
+        edits = others
     level, height = 0, LEAF - root[0] + 1 if root else 0
     while level < height:
         edits = _edit_level(pages, root, level, edits, fanout)
@@ -152,8 +166,6 @@ def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
 def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits:
     """Rewrite the pages of one level that `edits` touch. Returns the edits of the level above."""
     last_key = pages.get(root)[-1][0]
-    if len(edits) == 1 and (replaced := _replace_row(pages, root, level, edits, fanout)) is not None:
-        return replaced
     above: dict[bytes, Row | None] = {}
     waiting = sorted(edits, reverse=True)
     while waiting:
@@ -178,18 +190,40 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
     return above
 
 
-def _replace_row(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits | None:
-    """A shortcut for the most common edit: one row changes, and its page keeps its bounds. None: it is another."""
-    ((key, row),) = edits.items()
-    rows = _page_of(pages, root, key, level)
-    at = bisect_left(rows, (key,))
-    if row is None or at == len(rows) or rows[at][0] != key:
-        return None
-    if not level and ends_page(level, row, fanout) != ends_page(level, rows[at], fanout):
+def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
+    """A shortcut for the most common edit, after which every page keeps its bounds. None: it is another."""
+    path: list[tuple[Rows, int]] = []
+    page, wanted = root, (key,)
+    while True:
+        rows = pages.get(page)
+        at = bisect_left(rows, wanted, 0, len(rows) - 1)
+        if page[0] == LEAF:
+            break
+        path.append((rows, at))
+        page = rows[at][1]
+    old = rows[at] if rows[at][0] == key else None
+    if old == row:
+        return root
+    if old is not None and row is not None:
+        if ends_page(0, row, fanout) != ends_page(0, old, fanout):
+            return None
+    elif key >= rows[-1][0] or (row is not None and ends_page(0, row, fanout)):
         return None
     rows = rows.copy()
-    rows[at] = row
-    return {rows[-1][0]: pages.add(level, rows)}
+    rows[at : at + (old is not None)] = () if row is None else (row,)
+    for level, (above, at) in enumerate(reversed(path)):
+        old, row = above[at], _row_after(above[at], pages.make(level, rows), rows, old, row)
+        rows = above.copy()
+        rows[at] = row
+    return pages.make(len(path), rows)
+
+
+def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
+    """`row_of` a page in which `new` has replaced `old`. It rarely has to look at the other rows."""
+    key, _, count, oldest, newest = before
+    if new is None or (old is not None and (old[3] == oldest < new[3] or old[4] == newest > new[4])):
+        return row_of(page, rows)
+    return key, page, count + new[2] - (0 if old is None else old[2]), min(oldest, new[3]), max(newest, new[4])
 
 
 def _put(rows: Rows, key: bytes, row: Row | None) -> None:

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from quorate.core.cells import COUNTER, EXPIRY, assigned_again
-from quorate.core.changes import ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
+from quorate.core.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX, CHANGES_MAX
+from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record import Cells, Record
@@ -65,15 +65,19 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     return draft._replace(record=record, written=True, changes=(edits, draft.changes))
 
 
-def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet]) -> PutRequest | None:
+def put_of(
+    key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
+) -> PutRequest | None:
     """The put that changes `found` into the draft. None: there is nothing to write.
 
-    Raises `PagesMissing`, and `CallerError` if one put cannot hold it.
+    `may_adopt`: it will not be stored as an intent. Raises `PagesMissing`, and `CallerError` if one put cannot hold it.
     """
     after = got(draft.whole(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms = draft.expiry_ms
+    if long := _long_and_plain(draft):  # Looking up their members again would hold up the node.
+        return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *long, *_expiring(expiry_ms)))
     if not draft.replaced:
         changes = _edits(draft, _members(found, pages), _members(after, pages))
         if changes is not None:
@@ -83,6 +87,8 @@ def put_of(key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callabl
     if after.collection is None:
         string = after.siblings[-1]
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
+    if may_adopt and draft.replaced and [change.action for change in _recorded(draft)] == [ADOPT]:
+        return PutRequest(*key, changes=(*DELETE, *_recorded(draft), *_expiring(expiry_ms)))
     members = _members(after, pages)
     if len(members) > CELLS_MAX:
         raise CallerError(f"a transaction changes at most {CELLS_MAX} members of one collection")
@@ -96,13 +102,28 @@ def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
     return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.cells)
 
 
-def _edits(draft: Draft, before: Members, after: Members) -> list[Change] | None:
-    """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
+def _long_and_plain(draft: Draft) -> list[Change]:
+    """The recorded changes if they are many, each is of another member, and none depends on the value that it meets."""
+    changes = _recorded(draft)
+    if not CHANGES_PER_TURN_MAX < len(changes) <= CELLS_MAX:
+        return []
+    names = {change.name for change in changes if change.action in (ASSIGN, REMOVE) and not change.conditions}
+    return changes if len(names) == len(changes) else []
+
+
+def _recorded(draft: Draft) -> list[Change]:
+    """The latest first."""
     changes: list[Change] = []
     trail = draft.changes
     while trail is not None:
         changes += reversed(trail[0])
         trail = trail[1]
+    return changes
+
+
+def _edits(draft: Draft, before: Members, after: Members) -> list[Change] | None:
+    """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
+    changes = _recorded(draft)
     additions = [change for change in reversed(changes) if change.name == COUNTER]
     names = {change.name for change in changes} - {COUNTER}
     if len(names) + len(additions) >= CHANGES_MAX:

@@ -7,7 +7,7 @@ transaction as outside. Its clock stands still. `versions` and `writes` are all 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -15,14 +15,17 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.causality.actor import make_actor
+from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
+from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts
 from quorate.core.errors import StorageError
 from quorate.core.limits import PAGE_FANOUT
 from quorate.core.pages.layout import is_paged, roots_of
+from quorate.core.pages.long_writes import rehearsing
 from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record import Actor, Cell, Context, Record
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import (
@@ -121,10 +124,12 @@ class Workspace:
         return bool(self.missing_pages)
 
     def _puts(self) -> list[PutRequest]:
-        puts = []
+        puts: list[PutRequest] = []
+        may_adopt = True  # Only one put can be the primary.
         for key, draft in self._drafts.items():
             found = self.reads[key]
-            if draft.written and (put := put_of(key, draft, found, self._now_ms, partial(self.pages, *key))):
+            if draft.written and (put := put_of(key, draft, found, self._now_ms, partial(self.pages, *key), may_adopt)):
+                may_adopt = may_adopt and not adopts(put.changes)
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
         return puts
 
@@ -136,6 +141,18 @@ class Workspace:
         """The cells of a large collection that is being edited, else none. Not a copy: the next put changes them."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.cell_list is None else draft.cell_list.cells
+
+    def rehearsing(self, request: PutRequest) -> Iterator[object]:
+        """The steps that work out a long write, which must be the next put (`core.pages.long_writes`)."""
+        key = (request.bucket, request.key)
+        if self._store.transactions() is None or isinstance(self._apply(GetRequest(*key)), Failure):
+            return
+        record, pages = self._drafts[key].whole(), self.pages(*key)
+        rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, RULES_LEVEL, linear=True)
+        rehearsal = Rehearsal(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
+        with suppress(StorageError):  # The put meets the same error, and reports it.
+            yield from rehearsing(pages, record, rehearsal, rules, PAGE_FANOUT)
+            pages.rehearsal = rehearsal
 
     def random(self) -> float:
         draws = self._fetched.draws
@@ -260,7 +277,7 @@ class Workspace:
     def _put(self, before: Draft, request: PutRequest) -> Any:
         key, names, record, cells = (
             (request.bucket, request.key),
-            edited_names(request),
+            None if self._is_rehearsed(request) else edited_names(request),
             before.record,
             before.cell_list,
         )
@@ -272,6 +289,7 @@ class Workspace:
             record, cells = before.whole(), None
         value = self._value_of(request, record, may_page=cells is None and bool(request.changes))
         result = value.apply(request)
+        value.pages.rehearsal = None
         if value.dot is None:
             if cells is not None and before.cell_list is None:  # The same value, so the list is not made again.
                 self._drafts[key] = before._replace(record=record, cell_list=cells, edits=0)
@@ -302,11 +320,16 @@ class Workspace:
         return RegisterValue(self._next_event, self, request.key, record, ttl_ms, RULES_LEVEL, pages, PAGE_FANOUT)
 
     def _needs_pages(self, record: Record | None, request: PutRequest) -> bool:
-        """A copy stays unpaged, which is faster, unless it may exceed the limits of unpaged collections."""
+        """A copy stays unpaged, which is faster, unless the write is long or may exceed the limits of that form."""
         if is_paged(record):
             return True
         cells = () if record is None else record.cells
-        return self._store.transactions() is not None and not fits_unpaged(cells, request.changes)
+        is_large = self._is_rehearsed(request) or not fits_unpaged(cells, request.changes)
+        return is_large and self._store.transactions() is not None
+
+    def _is_rehearsed(self, request: PutRequest) -> bool:
+        pages = self._pages.get((request.bucket, request.key))
+        return pages is not None and pages.rehearsal is not None
 
     def _next_event(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)

@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple
 
 from quorate.core.errors import CallerError
 from quorate.core.store import PutRequest
+from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
@@ -20,6 +21,7 @@ from quorate.data.types import strings
 _WHY: Final = ("changes of bits need", "one client's bit could overwrite another's")
 _CHUNK_BYTES: Final = 1 << 20
 """Counted between two pauses."""
+FIELDS_PER_TURN: Final = 1_024
 
 
 class Span(NamedTuple):
@@ -94,20 +96,19 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     size = max([field.end_byte for field in fields if field.action != "get"], default=0)
     if not size:
         value = await strings.get(session, key) or b""
-        return [_number(value, field) for field in fields]
+        return await slices.collected(session, (_number(value, field) for field in fields), FIELDS_PER_TURN)
     most = session.database.value_bytes_max
     if size > most:
         raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
     require_no_conflicts(session.store, [key], *_WHY)
-    results: list[int | None] = []
 
-    def changed(old: bytes) -> bytes:
-        value = bytearray(old.ljust(size, b"\0"))
-        results[:] = [_apply(value, field) for field in fields]
-        return bytes(value)
+    async def change(inside: Session) -> list[int | None]:
+        value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
+        results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_TURN)
+        await strings.edit(inside, key, lambda _: bytes(value), creates=True)
+        return results
 
-    await strings.edit(session, key, changed, creates=True)
-    return results
+    return await atomically(session, [key], change)
 
 
 def _number(value: bytes | bytearray, field: Field) -> int:

@@ -5,12 +5,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.cells import COUNTER, EXPIRY, value_of
+from quorate.core.cells import COUNTER, EXPIRY, value_of, values
 from quorate.core.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
@@ -22,10 +23,10 @@ from quorate.core.limits import (
     COMMAND_BYTES_MAX,
 )
 from quorate.core.pages import layout
-from quorate.core.pages.members import TOO_MUCH, Members
+from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.core.record_types import Cells, CellValue
 from quorate.core.store import Failure, GetResult, LifetimeRequest, PutRequest
-from quorate.data import paged_reads
+from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
@@ -38,8 +39,9 @@ WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the w
 Member = tuple[bytes, CellValue]
 """A member and its value."""
 
-_FOLDED_PER_TURN: Final = 5_000
-"""Cells that `fold` converts between two pauses."""
+_LOOKUPS_PER_TURN: Final = 256
+"""Each may read a page of its own."""
+_SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.CELL_BYTES
 
 # Reading.
 
@@ -62,25 +64,23 @@ async def look(
     return await paged_reads.look(session, key, found, reader)
 
 
-async def members_of(session: Session, key: Key, kinds: bytes) -> Members:
+async def members_of(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
     """For a read of several steps, each with `paged_reads.fetching`. All steps see the same version."""
-    found = await session.get(key)
+    found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return paged_reads.members_in(session, key, found)
 
 
-async def read(session: Session, key: Key, kinds: bytes) -> Cells:
-    """All cells. Prefer `look`."""
-    return await _all_cells(session, key, await session.get(key), kinds)
+async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Cells], Iterable[T]]) -> list[T]:
+    """What `convert` makes of all cells. It gets some members at a time. Prefer `look`."""
+    found: list[T] = []
+    members = await members_of(session, key, kind)
+    await paged_reads.each_part(session, members, lambda part: found.extend(convert(part)))
+    return found
 
 
-async def _all_cells(session: Session, key: Key, found: GetResult, kinds: bytes) -> Cells:
-    check_type(found, kinds)
-    collection = (await paged_reads.whole(session, key, found)).collection
-    return () if collection is None else collection.cells
-
-
-async def read_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[Cells]:
+async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[GetResult]:
+    """The collections of one moment, if one command may read them all."""
     results: dict[Key, GetResult] = {}
     total_bytes = 0
 
@@ -96,58 +96,82 @@ async def read_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[
     await many_keys.read_all(session, keys, take)
     if total_bytes + sum(map(paged_reads.size_in_pages, results.values())) > COMMAND_BYTES_MAX:
         raise CallerError(f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer")
-    found = {key: await _all_cells(session, key, results[key], kinds) for key in dict.fromkeys(keys)}
-    return [found[key] for key in keys]
+    for found in results.values():
+        check_type(found, kinds)
+    return [results[key] for key in keys]
+
+
+async def read_all(session: Session, keys: Sequence[Key], kind: bytes) -> list[Cells]:
+    """The cells of each key, for a type that is never paged."""
+    return [() if one.collection is None else one.collection.cells for one in await get_all(session, keys, kind)]
 
 
 async def count(session: Session, key: Key, kind: bytes) -> int:
     return await look(session, key, kind, len)
 
 
-async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> int:
-    """The number of members that all these collections have."""
-    found = await read_all(session, keys, kinds)
-    common: set[bytes] = await fold(session, found, lambda _, one: {cell.name[1:] for cell in one}, set.intersection)
-    return len(common)
-
-
-async def fold(
-    session: Session, found: Sequence[Cells], convert: Callable[[int, Cells], T], combine: Callable[[T, T], T]
-) -> T:
-    """Convert each collection, given its place, and combine it with those before it. Other requests run in between."""
-    result, since_pause = convert(0, found[0]), len(found[0])
-    for place in range(1, len(found)):
-        if since_pause > _FOLDED_PER_TURN:
-            await session.pause()
-            since_pause = 0
-        result = combine(result, convert(place, found[place]))
-        since_pause += len(found[place])
-    return result
-
-
 async def named(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[Cells]:
     """The cells of each of these members."""
     names = [kind + member for member in members]
-    return await look(session, key, kind, lambda found: found.all_named(names))
+    if len(names) <= _LOOKUPS_PER_TURN:
+        return await look(session, key, kind, lambda found: found.all_named(names))
+    found = await members_of(session, key, kind)
+    return await _look_up(session, found, len(names), lambda begin, end: found.all_named(names[begin:end]))
+
+
+async def _look_up(
+    session: Session, found: Members, count: int, read: Callable[[int, int], list[Cells]]
+) -> list[Cells]:
+    """`paged_reads.in_parts` for members that may lie far apart."""
+
+    def size_of_part(part: Sequence[Cells]) -> int:
+        cells = [cell for member in part for cell in member] if isinstance(found, PagedMembers) else []
+        return layout.size_of(cells) - layout.CELL_BYTES * len(cells)
+
+    step = min(_LOOKUPS_PER_TURN, found.chunk_members())
+    return await paged_reads.in_parts(session, range(count), step, read, size_of_part)
 
 
 async def contains(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[bool]:
     return list(map(bool, await named(session, key, kind, members)))
 
 
-async def random_members(session: Session, key: Key, kind: bytes, count: int) -> list[Member]:
+async def random_members(
+    session: Session, key: Key, kind: bytes, count: int, before_write: bool = False
+) -> list[Member]:
     """Up to `count` different members. If `count` is negative, exactly that many, with repetitions."""
-    choose = sampler(session)
-    found = await look(session, key, kind, lambda members: choose(members, count))
-    return [(cells[0].name[1:], value_of(cells)) for cells in found]
+    seed, found = _seed(session), await members_of(session, key, kind, before_write)
+    size = await paged_reads.fetching(session.store, partial(len, found))
+    if count >= size:
+        everything: list[Member] = []
+        await paged_reads.each_part(session, found, lambda part: everything.extend(values(part)))
+        return everything
+    if count > _SAMPLED_MAX:
+        raise CallerError(TOO_MUCH)
+    places = await slices.collected(session, _random_places(seed, size, count))
+    # In order, the members of one page need one read.
+    ordered: list[int] = await slices.in_order(session, places.copy() if count > 0 else list(dict.fromkeys(places)))
+    chosen: dict[int, Member] = {}
+
+    def read(begin: int, end: int) -> list[Cells]:
+        part = {at: found.slice(at, at + 1) for at in ordered[begin:end]}
+        chosen.update({at: (cells[0].name[1:], value_of(cells)) for at, cells in part.items()})
+        return list(part.values())
+
+    await slices.converted(session, await _look_up(session, found, len(ordered), read), len)
+    return await slices.mapped(session, places, partial(map, chosen.pop if count > 0 else chosen.__getitem__))
+
+
+def _seed(session: Session) -> float:
+    return (session.database.random if session.workspace is None else session.workspace.random)()
 
 
 def sampler(session: Session) -> Callable[[Members, int], list[Cells]]:
     """A function that chooses as `random_members` does. It chooses the same each time, so a `look` can repeat it."""
-    seed = (session.database.random if session.workspace is None else session.workspace.random)()
+    seed = _seed(session)
 
     def choose(members: Members, count: int) -> list[Cells]:
-        places = _random_places(seed, len(members), count)
+        places = list(_random_places(seed, len(members), count))
         found: dict[int, Cells] = {}
         size_bytes = 0
         for place in sorted(set(places)):
@@ -160,19 +184,21 @@ def sampler(session: Session) -> Callable[[Members, int], list[Cells]]:
     return choose
 
 
-def _random_places(seed: float, size: int, count: int) -> list[int]:
+def _random_places(seed: float, size: int, count: int) -> Iterator[int]:
     if not size or count >= size:
-        return list(range(size))
-    if abs(count) == 1:
-        return [int(seed * size)]
-    draws = [xxh3_64_intdigest(b"%d" % number, int(seed * 2**53)) for number in range(abs(count))]
-    if count < 0:
-        return [draw % size for draw in draws]
-    moved: dict[int, int] = {}
-    for place, draw in enumerate(draws):  # The first steps of a Fisher-Yates shuffle.
-        other = place + draw % (size - place)
-        moved[place], moved[other] = moved.get(other, other), moved.get(place, place)
-    return [moved[place] for place in range(count)]
+        yield from range(size)
+    elif abs(count) == 1:
+        yield int(seed * size)
+    else:
+        moved: dict[int, int] = {}
+        for place in range(abs(count)):
+            draw = xxh3_64_intdigest(b"%d" % place, int(seed * 2**53))
+            if count < 0:
+                yield draw % size
+            else:  # A step of a Fisher-Yates shuffle.
+                other = place + draw % (size - place)
+                yield moved.get(other, other)
+                moved[other] = moved.pop(place, place)
 
 
 async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int) -> tuple[Cells, bytes]:
@@ -202,13 +228,14 @@ async def assign(
     expiry_ms: int = BUCKET,
 ) -> Outcomes:
     """For each member: `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
-    changes = [Change(ASSIGN, kind + member, value, conditions) for member, value in members]
-    return await change(session, key, changes, expiry_ms)
+    changes = (Change(ASSIGN, kind + member, value, conditions) for member, value in members)
+    return await change(session, key, await slices.collected(session, changes), expiry_ms)
 
 
 async def remove(session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET) -> int:
     """Returns how many of the members existed."""
-    return (await change(session, key, [Change(REMOVE, kind + member) for member in members], expiry_ms)).count(1)
+    changes = await slices.collected(session, (Change(REMOVE, kind + member) for member in members))
+    return (await change(session, key, changes, expiry_ms)).count(1)
 
 
 async def add(
@@ -218,21 +245,24 @@ async def add(
     return (await change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms))[0]
 
 
-async def replace(session: Session, key: Key, kind: bytes, members: Sequence[Member]) -> int:
-    """Replace whatever the key holds by a collection. Returns the number of members."""
-    if len(members) > CELLS_MAX:
-        raise CallerError(f"one command writes at most {CELLS_MAX} members, and the result has {len(members)}")
-    await change(session, key, [*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members]])
-    return len(members)
+async def replace(session: Session, key: Key, kind: bytes, members: list[Member], expiry_ms: int = BUCKET) -> int:
+    """Replace whatever the key holds by a collection. Returns the number of members. A long list is emptied."""
+    count = len(members)
+    if builder := built_trees.builder_for(session, count):
+        changes = (await built_trees.of_members(session, builder, key, kind, members)).changes()
+    elif count > CELLS_MAX:
+        raise CallerError(f"one command writes at most {CELLS_MAX} members, and the result has {count}")
+    else:
+        changes = (*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members])
+        _check_size(changes)
+    lifetime = (Change(ASSIGN, EXPIRY, expiry_ms),) if count and expiry_ms != BUCKET else ()
+    await session.put(PutRequest(*key, changes=changes + lifetime))
+    return count
 
 
-async def rewrite(session: Session, key: Key, kept: Iterable[tuple[bytes, CellValue]]) -> None:
-    """In a transaction: remove all cells except these, which are given by name. The lifetime stays."""
-    changes = [Change(ASSIGN, name, value) for name, value in kept]
-    expiry_ms = (await session.get(key)).own_expiry_ms
-    if changes and expiry_ms != BUCKET:
-        changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    await session.put(PutRequest(*key, changes=(*DELETE, *changes)))
+async def rewrite(session: Session, key: Key, kind: bytes, kept: list[Member]) -> None:
+    """In a transaction: remove all members except these. The lifetime stays."""
+    await replace(session, key, kind, kept, (await session.get(key)).own_expiry_ms)
 
 
 async def change(session: Session, key: Key, changes: Sequence[Change], expiry_ms: int = BUCKET) -> Outcomes:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
-from quorate.core.cells import EXPIRY, LIST, TYPE_NAMES, assigned_again
+from quorate.core.cells import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
 from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, Change
 from quorate.core.errors import CallerError
+from quorate.core.pages.adoption import HAS_CHANGED, Builder
 from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.core.store import GetResult, PutRequest
+from quorate.core.users import EVERYTHING
 from quorate.data import moves, paged_reads
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.built_trees import Copy, builder_to_copy
+from quorate.data.keys import Key, require_no_conflicts, require_streams
 from quorate.data.lifetimes import BUCKET, NEVER, string_put
-from quorate.data.session import Session, size_of
+from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_across
 from quorate.data.types import lists, strings
@@ -45,13 +49,78 @@ async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> b
     """Copy a value with its content type and lifetime. False: the source is absent, or the target exists."""
     if source == target:
         raise CallerError("source and destination objects are the same")
-    return await atomically_across(session, [source, target], lambda inside: _copy(inside, source, target, overwrite))
+    return await _with_copy(
+        session, source, target, overwrite, _copy, partial(atomically_across, session, [source, target])
+    )
 
 
-async def _copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
+async def _with_copy(
+    session: Session,
+    source: Key,
+    target: Key,
+    overwrite: bool,
+    body: Callable[[Session, Key, Key, bool, Copy | None], Operation[bool | None]],
+    run: Callable[[Callable[[Session], Operation[bool | None]]], Operation[bool | None]],
+) -> bool:
+    """`run` the `body`. If it finds a large collection and has no `Copy`, it returns None.
+
+    The collection is then copied while no key is locked, and the next run only has to catch up.
+    """
+    done = await run(lambda inside: body(inside, source, target, overwrite, None))
+    if done is None:
+        copied = Copy(session, source, target)
+        if session.workspace is None:
+            await copied.follow(overwrite)
+        done = await run(lambda inside: body(inside, source, target, overwrite, copied))
+    return bool(done)
+
+
+async def _adopt(
+    session: Session, source: Key, found: GetResult, target: Key, overwrite: bool, builder: Builder, copied: Copy
+) -> bool:
+    """Give the target a copy of the large collection that was `found`. False: the target exists."""
+    assert found.collection is not None
+    there = None if overwrite else await _before_write(session, target)
+    if there is not None and there.found:
+        return False
+    await copied.update(session, builder, found.collection)
+    expiry_ms = _expiry_in(session, source, found, target)
+    lifetime = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
+    if there is None or session.is_register(target):
+        request = PutRequest(*target, changes=copied.adoption().changes() + lifetime)
+        return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
+    try:
+        await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + lifetime))
+    except Failed as error:
+        if error.failure.message != HAS_CHANGED or not (await _before_write(session, target)).found:
+            raise
+        return False
+    return True
+
+
+async def _before_write(session: Session, target: Key) -> GetResult:
+    """A write with `IF_ABSENT` needs no right to read, and so neither does this read."""
+    reader = session.fork()
+    reader.account = EVERYTHING
+    return await reader.get_before_write(target)
+
+
+def _require_type(session: Session, found: GetResult, target: Key) -> None:
+    """Raise `CallerError` if the target's bucket cannot hold the collection that was `found`."""
+    kind = b"" if found.collection is None else found.collection.cells[0].name[:1]
+    if kind == LIST:
+        lists.require_order(session, [target])
+    elif kind == STREAM:
+        require_streams(session.database.store, [target])
+
+
+async def _copy(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
     found = await session.get_before_write(source)
     if not found.found:
         return False
+    _require_type(session, found, target)
+    if builder := builder_to_copy(session, found):
+        return None if copied is None else await _adopt(session, source, found, target, overwrite, builder, copied)
     found = await paged_reads.as_one_value(session, source, found)
     if overwrite or session.is_register(target):
         request = _copied(session, source, found, target)
@@ -65,16 +134,26 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
     """False: the target exists, and must not be overwritten."""
     if not overwrite:
         require_no_conflicts(session.store, [target])
-    return await moves.run(session, source, target, lambda inside: _rename(inside, source, target, overwrite))
+    return await _with_copy(session, source, target, overwrite, _rename, partial(moves.run, session, source, target))
 
 
-async def _rename(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
+async def _rename(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
     """Writes the target first, so the value is never missing. What other clients add to the source meanwhile stays."""
     found = await session.get_before_write(source)
     if not found.found:
         raise CallerError("no such key")
     if source == target:
         return overwrite
+    _require_type(session, found, target)
+    if builder := builder_to_copy(session, found):
+        if copied is None:
+            return None
+        done = await _adopt(session, source, found, target, overwrite, builder, copied)
+        if done and session.workspace:
+            await session.put(PutRequest(*source, changes=DELETE))
+        elif done:
+            await moves.remove_large(session, source, found, partial(copied.cells, builder), copied.step())
+        return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
     request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
@@ -102,20 +181,24 @@ def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetRe
     return [replace(found, siblings=[one]) for one in found.siblings]
 
 
-def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
-    """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
+def _expiry_in(session: Session, source: Key, found: GetResult, target: Key) -> int:
+    """The expiry that `found` gets in the target."""
     expiry_ms = found.own_expiry_ms
     if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
         expiry_ms = BUCKET
     if expiry_ms == BUCKET and source[0] != target[0] and not session.store.bucket_properties(target[0]).ttl:
         # The source bucket's ttl was to end this value, and no ttl takes its place.
         expiry_ms = (found.collection or found.siblings[-1]).expiry_ms or BUCKET
+    return expiry_ms
+
+
+def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
+    """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
+    expiry_ms = _expiry_in(session, source, found, target)
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"
         return string_put(target, string.value, string.content_type, expiry_ms, session.now_ms(), seen)
-    if found.collection.cells[0].name[:1] == LIST:
-        lists.require_order(session, [target])
     changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.cells)]
     if seen is None:
         changes.insert(0, Change(CLEAR, changes[0].name))

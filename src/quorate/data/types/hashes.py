@@ -7,6 +7,8 @@ from typing import cast
 
 from quorate.core.cells import HASH, value_of, values
 from quorate.core.changes import ADDED, IF_ABSENT
+from quorate.core.record_types import Cells
+from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
@@ -15,12 +17,16 @@ from quorate.data.types import cells
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
     named = await cells.named(session, key, HASH, fields)
-    return [cast(bytes, value_of(field)) if field else None for field in named]
+    return await slices.mapped(session, named, _values)
+
+
+def _values(fields: list[Cells]) -> list[bytes | None]:
+    return [cast(bytes, value_of(field)) if field else None for field in fields]
 
 
 async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
     """All fields and their values, ordered by field."""
-    return cast("list[tuple[bytes, bytes]]", values(await cells.read(session, key, HASH)))
+    return cast("list[tuple[bytes, bytes]]", await cells.read(session, key, HASH, values))
 
 
 async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:

@@ -11,18 +11,18 @@ A negative index counts from the end. A range includes both ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorate.core.cells import LIST, LIST_MIDDLE
+from quorate.core.cells import LIST, LIST_MIDDLE, values
 from quorate.core.changes import ASSIGN, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX, CHANGES_MAX
 from quorate.core.pages.members import Members
 from quorate.core.record import Cell, Cells
 from quorate.core.store import PutRequest
-from quorate.data import paged_reads
+from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
@@ -59,7 +59,8 @@ async def positions(
     session: Session, key: Key, element: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
     """Up to `found_max` indexes of `element` among the first or last `compared_max` elements. 0: no limit."""
-    return [index for index, _ in await _search(session, key, element, backwards, found_max, compared_max)]
+    found = await _search(session, key, element, backwards, found_max, compared_max)
+    return await slices.mapped(session, found, lambda part: [index for index, _ in part])
 
 
 async def _search(
@@ -78,7 +79,8 @@ async def _search(
         equal = [(index, cell.name) for index, cell in enumerate(part, begin) if cell.value == element]
         found += reversed(equal) if backwards else equal
         done, step = done + step, 2 * step
-    return found[: found_max or size]
+    del found[found_max or size :]
+    return found
 
 
 @read_modify_write
@@ -89,7 +91,8 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
         return 0
     step = -1 if left else 1
     end = _place(found[0]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
-    await _write(session, key, [_assigned(end + step * at, element) for at, element in enumerate(new, 1)])
+    changes = (_assigned(end + step * at, element) for at, element in enumerate(new, 1))
+    await _write(session, key, await slices.collected(session, changes))
     return length + len(new)
 
 
@@ -125,16 +128,17 @@ async def trim(session: Session, key: Key, first: int, last: int) -> None:
     members, size = await _open(session, key)
     kept = _span(size, first, last)
     if paged_reads.is_cheaper_to_rewrite(size - len(kept), size):
-        read = partial(paged_reads.if_one_write, [kept], members.chunk_members(), members.slice, _size_of)
-        rest = await paged_reads.fetching(session.store, read)
+        rest = await paged_reads.if_one_write(session, [kept], members.chunk_members(), members.slice, _size_of)
         if rest is not None:
-            await cells.rewrite(session, key, [(cell.name, _element(cell)) for cell in rest])
+            await cells.rewrite(
+                session, key, LIST, await slices.mapped(session, rest, lambda part: values(tuple(part)))
+            )
             return
     _check_count(size - len(kept))
-    gone = await paged_reads.fetching(
-        session.store, lambda: members.slice(0, kept.start) + members.slice(kept.stop, size)
-    )
-    await _write(session, key, _removed(gone))
+    gone: list[Cell] = []
+    for span in (range(kept.start), range(kept.stop, size)):
+        gone += await _cells_in(session, members, span)
+    await _write(session, key, await slices.mapped(session, gone, _removed))
 
 
 @read_modify_write
@@ -154,21 +158,30 @@ async def insert(session: Session, key: Key, pivot: bytes, element: bytes, after
     if not found:
         return -1 if size else 0
     at = found[0][0] + after
-    await _write(session, key, await _look(session, key, lambda members: _inserted(members, at, element)))
+    await _write(session, key, await _inserted(session, key, at, element))
     return size + 1
 
 
-def _inserted(members: Members, at: int, element: bytes) -> list[Change]:
+async def _inserted(session: Session, key: Key, at: int, element: bytes) -> list[Change]:
     """Give `element` the index `at`. The elements on the shorter side move outwards by one place."""
-    size = len(members)
+    members, size = await _open(session, key)
     _check_count(min(at, size - at))
-    if at < size - at:
-        moved, step, inner = members.slice(0, at)[::-1], -1, members.slice(at, at + 1)[0]
-    else:
-        moved, step, inner = members.slice(at, size), 1, members.slice(at - 1, at)[0]
-    places = [_place(cell) for cell in moved]
-    places.append((places[-1] if places else _place(inner)) + step)
-    return [_assigned(place, one) for place, one in zip(places, [element, *map(_element, moved)], strict=True)]
+    step, span = (-1, range(at + 1)) if at < size - at else (1, range(at - 1, size))
+    inner, *moved = (await _cells_in(session, members, span))[::step]
+    last = moved[-1] if moved else inner
+
+    def changes() -> Iterator[Change]:
+        carried = element
+        for cell in moved:
+            yield Change(ASSIGN, cell.name, carried)
+            carried = _element(cell)
+        yield _assigned(_place(last) + step, carried)
+
+    return await slices.collected(session, changes())
+
+
+async def _cells_in(session: Session, members: Members, span: range) -> list[Cell]:
+    return await paged_reads.in_parts(session, span, members.chunk_members(), members.slice, _size_of)
 
 
 async def move(session: Session, source: Key, target: Key, from_left: bool, to_left: bool) -> bytes | None:
@@ -232,10 +245,14 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])
         return found[:count] if left else found[: -count - 1 : -1], len(found)
+    if count > slices.ITEMS_PER_TURN:
+        members, size = await _open(session, key)
+        _check_count(min(count, size))
+        taken = await _cells_in(session, members, range(size)[:count] if left else range(size)[-count:])
+        return taken if left else taken[::-1], size
 
     def reader(members: Members) -> tuple[Cells, int]:
         size = len(members)
-        _check_count(min(count, size))
         return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
 
     return await _look(session, key, reader)

@@ -12,10 +12,12 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorate.core.changes import REMOVE, Change
+from quorate.core.limits import CELLS_MAX
 from quorate.core.pages.members import Members
 from quorate.core.store import Failure
+from quorate.data import slices
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells
 
@@ -43,6 +45,27 @@ async def take(session: Session, key: Key, kind: bytes, chooser: Callable[[Sessi
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
                 return [chosen[name] for name in removed]
+        raise Failed(_MISSED)
+
+    return await atomically_if_possible(session, [key], attempts)
+
+
+async def take_many(
+    session: Session, key: Key, count: int, choose: Callable[[Session, int], Operation[list[tuple[bytes, T]]]]
+) -> list[T]:
+    """As `take`, while other requests run. `choose` reads up to a number of names, each with its result."""
+    count = min(count, CELLS_MAX)
+
+    async def attempts(session: Session) -> list[T]:
+        taken = session.database.taken if session.workspace is None else {}
+        for _ in range(ATTEMPTS_MAX):
+            found = await choose(session, count + len(taken.get(key, ())))
+            others = taken.get(key, frozenset())
+            chosen = dict(([one for one in found if one[0] not in others] or found)[:count])
+            if not chosen:
+                return []
+            if removed := await _remove(session, key, list(chosen), taken):
+                return await slices.mapped(session, removed, partial(map, chosen.pop))
         raise Failed(_MISSED)
 
     return await atomically_if_possible(session, [key], attempts)

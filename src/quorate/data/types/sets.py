@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 
 from quorate.core.cells import SET, values
 from quorate.core.changes import ADDED
-from quorate.core.limits import CELLS_MAX
-from quorate.core.pages import members as collection
-from quorate.data import moves
+from quorate.core.limits import CHANGES_PER_TURN_MAX
+from quorate.core.pages.members import Members
+from quorate.data import moves, slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
-from quorate.data.types import cells, pops
-
-Members = dict[bytes, None]
-"""A set that keeps its order."""
-Combine = Callable[[Members, Members], Members]
+from quorate.data.types import algebra, cells, pops
 
 
 async def members(session: Session, key: Key) -> list[bytes]:
-    return [member for member, _ in values(await cells.read(session, key, SET))]
+    return await cells.read(session, key, SET, lambda part: [member for member, _ in values(part)])
 
 
 async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
@@ -35,12 +31,19 @@ async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
 async def pop(session: Session, key: Key, count: int) -> list[bytes]:
     """Remove up to `count` random members."""
 
-    def chooser(session: Session) -> pops.Choose[bytes]:
-        sample, most = cells.sampler(session), min(count, CELLS_MAX)
+    async def choose_many(session: Session, most: int) -> list[tuple[bytes, bytes]]:
+        found = await cells.random_members(session, key, SET, most, before_write=True)
+        return await slices.mapped(session, found, lambda part: [(SET + member, member) for member, _ in part])
 
-        def choose(found: collection.Members, taken: Set[bytes]) -> dict[bytes, bytes]:
-            names = [member[0].name for member in sample(found, most + len(taken))]
-            return {name: name[1:] for name in [name for name in names if name not in taken][:most]}
+    if count > CHANGES_PER_TURN_MAX:
+        return await pops.take_many(session, key, count, choose_many)
+
+    def chooser(session: Session) -> pops.Choose[bytes]:
+        sample = cells.sampler(session)
+
+        def choose(found: Members, taken: Set[bytes]) -> dict[bytes, bytes]:
+            names = [member[0].name for member in sample(found, count + len(taken))]
+            return {name: name[1:] for name in [name for name in names if name not in taken][:count]}
 
         return choose
 
@@ -70,33 +73,17 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
     return True
 
 
-def intersection(one: Members, other: Members) -> Members:
-    return dict.fromkeys([member for member in one if member in other])
-
-
-def union(one: Members, other: Members) -> Members:
-    one.update(other)  # In place: a copy for each key would take quadratic time.
-    return one
-
-
-def difference(one: Members, other: Members) -> Members:
-    for member in other:
-        one.pop(member, None)
-    return one
-
-
-async def combined(session: Session, keys: Sequence[Key], combine: Combine) -> list[bytes]:
+async def combined(session: Session, keys: Sequence[Key], operator: algebra.Operator) -> list[bytes]:
     """Combine the sets from the first to the last."""
-    found = await cells.read_all(session, keys, SET)
-    result: Members = await cells.fold(session, found, lambda _, one: {cell.name[1:]: None for cell in one}, combine)
-    return list(result)
+    return await algebra.of_names(session, keys, SET, operator)
 
 
-async def store_combined(session: Session, target: Key, keys: Sequence[Key], combine: Combine) -> int:
+async def store_combined(session: Session, target: Key, keys: Sequence[Key], operator: algebra.Operator) -> int:
     """Replace the target by the combined sets. Returns its size."""
 
     async def store(session: Session) -> int:
-        result = await combined(session, keys, combine)
-        return await cells.replace(session, target, SET, [(member, None) for member in result])
+        names = await combined(session, keys, operator)
+        result: list[cells.Member] = await slices.mapped(session, names, lambda part: [(one, None) for one in part])
+        return await cells.replace(session, target, SET, result)
 
     return await atomically_if_possible(session, [target, *keys], store)

@@ -13,28 +13,33 @@ from typing import Final, NamedTuple, TypeVar, cast
 from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
 from quorate.core.changes import ADDED, ALWAYS, CHANGED
 from quorate.core.errors import CallerError
-from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX
+from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.layout import SCORE_BYTES
 from quorate.core.pages.members import Members, PagedMembers
+from quorate.core.record_types import Cells
 from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
-from quorate.data import paged_reads
+from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_across, atomically_if_possible, read_modify_write
-from quorate.data.types import cells, pops
+from quorate.data.types import algebra, cells, pops
 
 T = TypeVar("T")
 
 
-async def look(session: Session, key: Key, reader: Callable[[SortedSet], T], before_write: bool = False) -> T:
+async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
     """As `cells.look`."""
-    return await cells.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)), before_write)
+    return await cells.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)))
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
     found = await cells.named(session, key, SORTED_SET, members)
-    return [cast(float, value_of(member)) if member else None for member in found]
+    return await slices.mapped(session, found, _scores)
+
+
+def _scores(members: list[Cells]) -> list[float | None]:
+    return [cast(float, value_of(member)) if member else None for member in members]
 
 
 async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tuple[int, float] | None:
@@ -57,7 +62,8 @@ def _sorted(session: Session, key: Key, found: Members) -> SortedSet:
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
     """Returns how many members are new, and how many others have a new score."""
-    outcomes = await cells.assign(session, key, SORTED_SET, _members(entries), conditions)
+    members = ((member, score_of(score)) for score, member in entries)
+    outcomes = await cells.assign(session, key, SORTED_SET, members, conditions)
     return outcomes.count(ADDED), outcomes.count(CHANGED)
 
 
@@ -76,11 +82,17 @@ async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
 async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
     """Remove up to `count` members with the lowest or highest scores."""
 
+    async def choose_many(session: Session, most: int) -> list[tuple[bytes, Entry]]:
+        entries = await entries_in(session, key, ByRank(0, min(most, CHANGES_MAX) - 1, highest), to_write=True)
+        return await slices.mapped(session, entries, lambda part: [(SORTED_SET + one[1], one) for one in part])
+
+    if count > CHANGES_PER_TURN_MAX:
+        return await pops.take_many(session, key, count, choose_many)
+
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
-        most = min(count, CELLS_MAX)
-        entries = ByRank(0, most + len(taken) - 1, highest).of(_sorted(session, key, found)) if most else []
+        entries = ByRank(0, count + len(taken) - 1, highest).of(_sorted(session, key, found)) if count else []
         free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
-        return {SORTED_SET + entry[1]: entry for entry in free[:most]}
+        return {SORTED_SET + entry[1]: entry for entry in free[:count]}
 
     return await pops.take(session, key, SORTED_SET, lambda _: choose)
 
@@ -155,22 +167,17 @@ async def pop_first(session: Session, keys: Sequence[Key], count: int, highest: 
     return await atomically_across(session, keys, try_each)
 
 
-async def _to_write(session: Session, key: Key, chosen: Range) -> list[Entry]:
-    def reader(found: SortedSet) -> list[Entry]:
-        if len(chosen.span(found)) > CHANGES_MAX:
-            raise CallerError(f"one command changes at most {CELLS_MAX} members; use several smaller ranges")
-        return chosen.of(found)
-
-    return await look(session, key, reader, before_write=True)
-
-
-async def entries_in(session: Session, key: Key, chosen: Range) -> list[Entry]:
-    """Other requests run while a long range is read."""
-    members = await cells.members_of(session, key, SORTED_SET)
+async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
+    """Other requests run while a long range is read. `to_write`: one write will change all these members."""
+    members = await cells.members_of(session, key, SORTED_SET, before_write=to_write)
     found = _sorted(session, key, members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
+    if to_write and len(span) > CHANGES_MAX:
+        raise CallerError(f"one command changes at most {CELLS_MAX} members; use several smaller ranges")
     entries = await paged_reads.in_parts(session, span, members.chunk_members(), _reader(found, chosen), _size_of)
-    return entries[::-1] if chosen.reverse else entries
+    if chosen.reverse:
+        entries.reverse()
+    return entries
 
 
 def _reader(found: SortedSet, chosen: Range) -> Callable[[int, int], list[Entry]]:
@@ -183,29 +190,29 @@ def _size_of(entries: Sequence[Entry]) -> int:
 
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
-    def rest_if_cheaper(members: Members) -> tuple[int, list[Entry] | None]:
-        found = _sorted(session, key, members)
-        span, size = chosen.span(found), len(found)
-        if not paged_reads.is_cheaper_to_rewrite(len(span), size):
-            return 0, None
-        rest = [range(span.start), range(span.stop, size)]
-        return len(span), paged_reads.if_one_write(rest, members.chunk_members(), _reader(found, chosen), _size_of)
-
     if session.workspace is not None:  # Elsewhere, a rewrite would remove what others have added meanwhile.
-        removed, rest = await cells.look(session, key, SORTED_SET, rest_if_cheaper)
-        if rest is not None:
-            await cells.rewrite(session, key, [(SORTED_SET + member, score) for member, score in _members(rest)])
-            return removed
-    entries = await _to_write(session, key, chosen)
+        members = await cells.members_of(session, key, SORTED_SET)
+        found = _sorted(session, key, members)
+        span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
+        if paged_reads.is_cheaper_to_rewrite(len(span), size):
+            spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()
+            rest = await paged_reads.if_one_write(session, spans, step, _reader(found, chosen), _size_of)
+            if rest is not None:
+                await cells.rewrite(session, key, SORTED_SET, await slices.mapped(session, rest, _members))
+                return len(span)
+    entries = await entries_in(session, key, chosen, to_write=True)
     return await remove(session, key, [member for _, member in entries]) if entries else 0
+
+
+async def _replace(session: Session, key: Key, entries: list[Entry]) -> int:
+    return await cells.replace(session, key, SORTED_SET, await slices.mapped(session, entries, _members))
 
 
 async def store_range(session: Session, target: Key, source: Key, chosen: Range) -> int:
     """Replace the target by a range of the source. Returns its size."""
 
     async def store(session: Session) -> int:
-        entries = await _to_write(session, source, chosen)
-        return await cells.replace(session, target, SORTED_SET, _members(entries))
+        return await _replace(session, target, await entries_in(session, source, chosen, to_write=True))
 
     return await atomically_if_possible(session, [target, source], store)
 
@@ -213,9 +220,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
 # Combining several keys. A plain set counts as a sorted set whose scores are all 1.
 
 COMBINABLE: Final = SET + SORTED_SET
-Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
-Combine = Callable[[Scores, Scores, Aggregate], Scores]
 
 
 def total(one: float, other: float) -> float:
@@ -227,45 +232,29 @@ def _number(value: float) -> float:
     return 0.0 if isnan(value) else value
 
 
-def union(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
-    one |= {member: aggregate(one[member], score) if member in one else score for member, score in other.items()}
-    return one
-
-
-def intersection(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
-    return {member: aggregate(score, other[member]) for member, score in one.items() if member in other}
-
-
-def difference(one: Scores, other: Scores, aggregate: Aggregate) -> Scores:
-    for member in other:
-        one.pop(member, None)
-    return one
-
-
 class Combination(NamedTuple):
     """Multiply the scores of each key by its weight, and combine the keys from the first to the last."""
 
     keys: Sequence[Key]
     weights: Sequence[float]
-    combine: Combine
+    operator: algebra.Operator
     aggregate: Aggregate = total
 
 
 async def combined(session: Session, how: Combination) -> list[Entry]:
     """In no particular order."""
-    result = await cells.fold(
-        session,
-        await cells.read_all(session, how.keys, COMBINABLE),
-        lambda place, one: {member: _number(how.weights[place] * score) for score, member in SortedSet(one).entries()},
-        lambda one, other: how.combine(one, other, how.aggregate),
-    )
-    return [(score, member) for member, score in result.items()]
+
+    def weighted(place: int, part: Cells) -> dict[bytes, float]:
+        return {member: _number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
+
+    result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate)
+    return await slices.mapped(session, result, lambda part: [(score, member) for member, score in part])
 
 
 async def store_combined(session: Session, target: Key, how: Combination) -> int:
     """Replace the target by the combination. Returns its size."""
 
     async def store(session: Session) -> int:
-        return await cells.replace(session, target, SORTED_SET, _members(await combined(session, how)))
+        return await _replace(session, target, await combined(session, how))
 
     return await atomically_if_possible(session, [target, *how.keys], store)

@@ -4,8 +4,9 @@ A collection of one key's pages first notes the roots that are stored, and then 
 readers and messages with an older record can finish. Every tree that is used meanwhile is noted too. Then it marks
 these trees, and removes all other pages, parents first.
 
-A key is due when half its size has been written, so the cost for each write does not grow with the collection. A slow
-walk over all keys with pages finds those that were deleted or have moved, and verifies each once in a sweep interval.
+A key is due when half its size has been written, so the cost for each write does not grow with the collection. While
+writes continue, a key with many small members waits longer, because each of its many pages takes time. A slow walk over
+all keys with pages finds those that were deleted or have moved, and verifies each once in a sweep interval.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import hint_key, unpack_hint
 from quorate.core.keyspace import prefix_end
 from quorate.core.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.core.pages.layout import paged_bytes, roots_in
+from quorate.core.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.core.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
 from quorate.core.ports import Space
+from quorate.core.record_types import Record
 from quorate.node.fence import Fence
 from quorate.node.load import Load
 from quorate.node.peers.page_transfer import PageTransfer
@@ -34,6 +36,9 @@ log: Final = logging.getLogger(__name__)
 
 _END: Final = PAGES + b"\xff"
 _WRITTEN_BYTES_MIN: Final = 32 * KIB
+_BUSY_ROWS_MIN: Final = 4_096
+_BUSY_BYTES_PER_ROW: Final = 128
+"""The garbage that a key with more rows may have in addition while it is being written."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _MARKED_AT_ONCE: Final = 16
@@ -72,14 +77,21 @@ class PageCollector:
 
     async def _follow_writes(self) -> None:
         await pause(self._ports, _PAUSE_MS)
+        written: dict[bytes, int] = {}
         while self._is_on():
-            due = []
-            for place, (key, written_bytes) in enumerate(list(self._store.written.items()), 1):
-                if written_bytes >= _WRITTEN_BYTES_MIN and 2 * written_bytes >= self._size_of(key):
+            due, before, written = [], written, dict(self._store.written)
+            for place, (key, written_bytes) in enumerate(written.items(), 1):
+                if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
                     due.append(key)
                 if not place % SCAN_CHUNK_RECORDS:
                     await pause(self._ports, _PAUSE_MS)
             await self._collect(due, admitted=False)
+
+    def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
+        """`before_bytes`: what had been written at the last look."""
+        record = self._record_of(key)
+        rows = paged_rows(record) if written_bytes != before_bytes else 0
+        return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
 
     async def _walk(self) -> None:
         options, clock = self._ports.options, self._ports.clock
@@ -111,11 +123,13 @@ class PageCollector:
 
     def _size_of(self, key: bytes) -> int:
         """Of the paged collection in this node's record; 0: there is none."""
+        return paged_bytes(self._record_of(key))
+
+    def _record_of(self, key: bytes) -> Record | None:
         try:
-            record = self._storage.records.previous(key)[0] if self._is_on() else None
+            return self._storage.records.previous(key)[0] if self._is_on() else None
         except StorageError:
-            return 0
-        return paged_bytes(record)
+            return None
 
     def _stored_roots(self, key: bytes) -> list[bytes]:
         """Raises `StorageError`, also for a damaged record: repair will probably need the same pages."""

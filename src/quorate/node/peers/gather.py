@@ -40,6 +40,7 @@ from quorate.core.messages import (
     LeafKeysReply,
     Message,
     PagesAsk,
+    PagesOffer,
     PagesReply,
     Probe,
     ProbeReply,
@@ -71,6 +72,7 @@ Answers = dict[int, Any]
 
 ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     PagesAsk: (PagesReply,),
+    PagesOffer: (WriteReply,),
     Write: (WriteReply, Contested),
     HintedWrite: (WriteReply, Contested),
     FarWrite: (WriteReply,),

@@ -2,7 +2,8 @@
 
 A writer sends its new pages ahead of the record, so usually the receiver has them all. Otherwise the message waits
 while the receiver fetches the pages that it lacks, a batch at a time. To the protocols, that is a slow network. If the
-message expires meanwhile, the pages stay, and the next message about the key finds them.
+message expires meanwhile, the pages stay, and the next message about the key finds them. A message waits in the
+same way while a long merge is prepared.
 """
 
 from __future__ import annotations
@@ -23,15 +24,16 @@ from quorate.core.limits import (
     PAGES_REPLY_BYTES_MAX,
     PAGES_TIMEOUT_MS,
 )
-from quorate.core.messages import Message, PagesAsk, PagesPush, PagesReply, Status
+from quorate.core.messages import Message, PagesAsk, PagesOffer, PagesPush, PagesReply, Status, WriteReply
 from quorate.core.pages.members import TOO_MUCH
 from quorate.core.pages.page_set import LEAF, PageSet, PagesMissing, children_in, id_of, rows_in
+from quorate.core.record_types import Record
 from quorate.core.store import Failure
 from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import answer, pause, run
 from quorate.node.ports import Ports
-from quorate.node.storage.pages import PageStore
+from quorate.node.storage.pages import LongMerge, PageStore
 from quorate.node.view import ClusterView
 
 log: Final = logging.getLogger(__name__)
@@ -41,8 +43,8 @@ _PATIENT_MISSES: Final = 3
 """A reader that misses pages more often fetches others as well, twice as many each time."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
-_Fetch = tuple[Sequence[bytes], int, Callable[[bool], None]]
-"""The roots, the member to ask first (0: any), and what is called with the outcome."""
+_Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
+"""The roots, the member to ask first (0: any), the callback, and a record whose long merge is to be prepared."""
 
 
 class PageTransfer:
@@ -61,6 +63,8 @@ class PageTransfer:
         self._disconnections: dict[int, int] = {}
         store.defer = self._defer
         store.fetch = self.fetch
+        store.supply = self.supply
+        peers.dispatch.register({PagesOffer: self._on_offer})
         peers.dispatch.register({PagesPush: self._on_push, PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
@@ -99,6 +103,14 @@ class PageTransfer:
         except StorageError:
             self._ports.count("records_not_repaired")  # The record that follows finds its pages missing.
 
+    def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
+        def done(fetched: bool) -> None:
+            if fetched:
+                self._store.hold(message.key, message.holder, message.roots)
+            self._ports.transport.send(member, WriteReply(message.id, Status.OK if fetched else Status.OVERLOADED))
+
+        self.fetch(message.key, message.roots, member, done)
+
     def _defer(self, member: int, message: Message, age_ms: float, missing: PagesMissing) -> None:
         clock, disconnections = self._ports.clock, self._disconnections.get(member)
         came_ms = clock.monotonic_ms()
@@ -114,13 +126,25 @@ class PageTransfer:
             if fetched:
                 self._ports.scheduler.call_soon(deliver)
 
-        self.fetch(missing.pages.key, missing.ids, member, done)
+        self.supply(missing, member, done)
 
-    def fetch(self, key: bytes, roots: Sequence[bytes], member: int, done: Callable[[bool], None]) -> None:
+    def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
+        """Fetch the pages, or prepare the merge, that an operation has lacked."""
+        merged = missing.record if isinstance(missing, LongMerge) else None
+        self.fetch(missing.pages.key, missing.ids, member, done, merged)
+
+    def fetch(
+        self,
+        key: bytes,
+        roots: Sequence[bytes],
+        member: int,
+        done: Callable[[bool], None],
+        merged: Record | None = None,
+    ) -> None:
         """Store these trees. One key's fetches run one after the other, because they need nearly the same pages."""
         waiting = self._waiting.get(key)
         if waiting is not None:
-            waiting.append((roots, member, done))
+            waiting.append((roots, member, done, merged))
             if len(waiting) > PAGE_FETCHES_WAITING_MAX:
                 oldest = waiting[1]
                 del waiting[1]
@@ -128,23 +152,31 @@ class PageTransfer:
         elif len(self._waiting) >= PAGE_FETCHES_MAX or self._fence.reason:
             done(False)
         else:
-            self._waiting[key] = deque([(roots, member, done)])
+            self._waiting[key] = deque([(roots, member, done, merged)])
             self._ports.scheduler.call_soon(lambda: self._begin(key))
 
     def _begin(self, key: bytes) -> None:
-        roots, member, done = self._waiting[key][0]
+        roots, member, done, merged = self._waiting[key][0]
         staged = self.fetching[key] = {}
 
         def end(fetched: bool) -> None:
             self._store.stage(key, self.fetching.pop(key), self._store.staged(key) if fetched else ())
             self._waiting[key].popleft()
-            if self._waiting[key]:
-                self._ports.scheduler.call_soon(lambda: self._begin(key))
-            else:
+            has_more = bool(self._waiting[key])
+            if not has_more:
                 del self._waiting[key]
-            done(fetched)
+            try:
+                done(fetched)  # Its message is delivered before the next merge makes messages wait.
+            finally:
+                if has_more:
+                    self._ports.scheduler.call_soon(lambda: self._begin(key))
 
-        run(self._fetch_trees(key, roots, self._sources(key, member), staged), end)
+        async def work() -> bool:
+            if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
+                return False
+            return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
+
+        run(work(), end)
 
     async def _fetch_trees(
         self, key: bytes, roots: Sequence[bytes], sources: list[int], staged: dict[bytes, None]

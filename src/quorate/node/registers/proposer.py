@@ -22,14 +22,17 @@ from msgspec.structs import replace
 
 from quorate.core import intents
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.dotted_version_vectors import has_ended
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended
 from quorate.core.causality.version_vectors import covers
+from quorate.core.changes import is_long
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.intents import Blocked
 from quorate.core.limits import RECORD_BYTES_MAX
 from quorate.core.messages import PagesPush, RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.operations import FORGOTTEN
+from quorate.core.pages.page_set import PageSet
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
@@ -45,10 +48,11 @@ from quorate.core.registers import (
 )
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Delivery, Failure, FailureKind, PutRequest
-from quorate.core.transactions import RESERVE, is_ordinary, needs_lasting_marks
+from quorate.core.transactions import COMMIT, RESERVE, WRITE, is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
+from quorate.node.serving.rehearsals import rehearse
 from quorate.node.serving.request_outcomes import RequestOutcomes
 
 if TYPE_CHECKING:
@@ -115,6 +119,7 @@ class RegisterOperation:
         "_others",
         "_outbid",
         "_outcomes",
+        "_pages",
         "_proposed",
         "_push",
         "_registers",
@@ -160,6 +165,8 @@ class RegisterOperation:
         """The present phase is accept."""
         self._body = b""
         """The record that was proposed last."""
+        self._pages: PageSet | None = None
+        """Of a long write that was worked out in steps, until it is proposed."""
         self._push: PagesPush | None = None
         """Its new pages."""
         coordinator.load.in_flight += 1
@@ -200,12 +207,35 @@ class RegisterOperation:
         self._others = [member for member in others if coordinator.peers.connected(member)]
         if not is_majority(self._sides, [coordinator.ports.number, *self._others]):
             self._lack(others)
+        elif self._rehearses():
+            return
         elif self._goes_on():
             self._propose(self._held.register, decided=False)
         elif self._changes_nothing():
             self._ask(NO_BALLOT)
         else:
             self._prepare()
+
+    def _rehearses(self) -> bool:
+        """True if a long write is first worked out in steps. The operation then begins again."""
+        one, coordinator, held = self._requests[0], self._coordinator, self._held
+        request = one.request
+        if not isinstance(request, PutRequest) or not is_long(request.changes) or self._id or self._pages is not None:
+            return False
+        if coordinator.view.level < 2 or not (request.step is None or request.step.action in (WRITE, COMMIT)):
+            return False
+        if request.context is not None and request.context.clock != context_of(held.register).clock:
+            return False  # Its condition will probably fail.
+        self._pages = coordinator.storage.pages.of(self._key)
+        rules = Rules(self._bucket.ttl_ms, coordinator.view.level, linear=True)
+        rehearse(coordinator, self._pages, one, (held.register, held.marker), rules, self._on_rehearsed)
+        return True
+
+    def _on_rehearsed(self, failure: Failure | None) -> None:
+        if failure is None:
+            self.start()
+        else:
+            self._fail(failure.kind, failure.message)
 
     def _changes_nothing(self) -> bool:
         """Would the requests change nothing, as far as this node knows? Then no promise is needed. A repeated write
@@ -226,7 +256,12 @@ class RegisterOperation:
         coordinator = self._coordinator
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
         ttl_ms, level = self._bucket.ttl_ms, coordinator.view.level
-        paging = (coordinator.storage.pages.of(self._key), coordinator.ports.options.page_fanout)
+        pages = self._pages
+        if pages is not None and pages.rehearsal is not None and pages.rehearsal.builds_on(base):
+            events.minted = pages.rehearsal.minted
+        else:
+            pages = coordinator.storage.pages.of(self._key)
+        paging = (pages, coordinator.ports.options.page_fanout)
         return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level, *paging), events
 
     def _proposer(self) -> int:
@@ -470,7 +505,7 @@ class RegisterOperation:
         """Store the proposal here, and then have the others accept it."""
         key = self._key
         self._open()
-        self._sent, self._body = True, body
+        self._sent, self._body, self._pages = True, body, None  # Another proposal needs another event.
         if dot is not None:
             self._proposed.append((dot, self._results))
         number, votes = self._id, not self._registers.abstains(key)

@@ -21,7 +21,7 @@ from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
-from quorate.core.changes import DELETE, EXCHANGE, Change
+from quorate.core.changes import DELETE, EXCHANGE, Change, is_long
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -36,12 +36,14 @@ from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
+from quorate.node.serving.rehearsals import rehearse
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
+_REHEARSALS_MAX: Final = 2
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
@@ -64,6 +66,7 @@ class CellOperation:
         "_push",
         "_read_failure",
         "_read_records",
+        "_rehearsals",
         "_requests",
         "_settled",
         "_usual_coordinator",
@@ -91,6 +94,7 @@ class CellOperation:
         """What a fallback has read from others. A replica stores it."""
         self._usual_coordinator = 0
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
+        self._rehearsals = 0
         self._lasting = -1
         """The digest of a record that W nodes hold."""
 
@@ -129,6 +133,8 @@ class CellOperation:
         rules = self._rules(bucket, placement)
         try:
             found = self._with(coordinator.held(key, placement, plan), self._read_records)
+            if is_long(self._changes[0]) and self._rehearses(found, rules):
+                return
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
         except Overloaded as error:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
@@ -137,11 +143,8 @@ class CellOperation:
             self._fail(self._refusal(error))
             return
         if record is None:
-            if self._held:
-                self._fail(Failure("unknown", _MISSED))
-                return
-            if self._read_failure is not None:
-                self._fail(self._read_failure)
+            if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
+                self._fail(failure)
                 return
             if not self._settled:
                 self._read(bucket, placement)
@@ -158,6 +161,24 @@ class CellOperation:
         rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
         rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
         return rules
+
+    def _rehearses(self, found: Previous, rules: Rules) -> bool:
+        """True if the long write is first worked out in steps. The operation then starts again."""
+        rehearsal = self._pages.rehearsal
+        if self._held or rules.level < 2 or self._rehearsals == _REHEARSALS_MAX:
+            return False
+        if rehearsal is not None and rehearsal.builds_on(found[0]):
+            return False
+        self._rehearsals += 1
+        self._pages.rehearsal = None
+        rehearse(self._coordinator, self._pages, self._requests[0], (found[0], found[1]), rules, self._on_rehearsed)
+        return True
+
+    def _on_rehearsed(self, failure: Failure | None) -> None:
+        if failure is None:
+            self.start()
+        else:
+            self._fail(failure)
 
     def _refusal(self, error: StorageError | CallerError) -> Failure:
         if isinstance(error, CallerError):

@@ -19,7 +19,14 @@ from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
-from quorate.core.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS, SLOTS
+from quorate.core.limits import (
+    BYTES_PER_MS_MIN,
+    CHANGES_PER_MS_MIN,
+    CHANGES_PER_TURN_MAX,
+    RECORD_BYTES_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    SLOTS,
+)
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
 from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
@@ -297,7 +304,7 @@ class Coordinator:
         size_bytes = len(request.value)
         if request.changes:
             size_bytes = sum([len(change.value) for change in request.changes if isinstance(change.value, bytes)])
-        timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes)
+        timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes, len(request.changes))
         if request.changes and not remaining_ms and may_wait(request):
             reply = self.claims.asking_again(request, timeout_ms, reply)
         partition, placement = self.place(bucket, request.bucket, request.key)
@@ -591,9 +598,11 @@ class Coordinator:
             return
         ForwardOperation(self, placement, request, timeout_ms, reply, as_fallback, homes_only).start()
 
-    def _timeout_ms(self, asked_ms: int, size_bytes: int = 0) -> int:
-        """As long as the client has said; else as long as most requests, and longer for a large value."""
+    def _timeout_ms(self, asked_ms: int, size_bytes: int = 0, changes: int = 0) -> int:
+        """As long as the client has said; else as long as most requests, and longer for a large write."""
         default_ms = self.ports.options.request_timeout_ms + size_bytes // BYTES_PER_MS_MIN
+        if changes > CHANGES_PER_TURN_MAX:
+            default_ms += changes // CHANGES_PER_MS_MIN
         return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def _refusal(self, name: str, replicas: int, n: int) -> Failure | None:

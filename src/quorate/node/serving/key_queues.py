@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from quorate.core.changes import adopts, is_long
 from quorate.core.limits import CHANGES_WAITING_MAX
-from quorate.core.store import Failure, GetRequest
+from quorate.core.store import Failure, GetRequest, PutRequest
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -118,7 +119,16 @@ class KeyQueues:
         if not waiting:
             del self.waiting[key]
             return
-        self.waiting[key] = []
+        count = _together(waiting)
+        waiting, self.waiting[key] = waiting[:count], waiting[count:]
         for one in waiting:
             one.begun = True
         self._begin(key, waiting, self._next)
+
+
+def _together(waiting: list[WaitingRequest]) -> int:
+    """How many of the first requests one operation can do. A long write, or an adoption, is done alone."""
+    for place, one in enumerate(waiting):
+        if isinstance(one.request, PutRequest) and (adopts(one.request.changes) or is_long(one.request.changes)):
+            return max(1, place)
+    return len(waiting)

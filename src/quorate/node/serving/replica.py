@@ -176,6 +176,7 @@ class Replica:
                 contested,
                 flags,
                 is_record,
+                True,  # The message can wait for a long merge.
             )
         except PagesMissing as missing:
             self._storage.pages.defer(member, message, age_ms, missing)

@@ -310,7 +310,9 @@ class NewVersions:
         Raises `Overloaded` if no epoch is at hand, `StorageError`.
         """
         record, marker, _ = found
-        actor, marker = self.actor_of(record, marker)
+        rehearsal = paging[0].rehearsal
+        minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
+        actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
         time = self._hybrid_clock.tick(now_ms, context_of(record).time)
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
@@ -319,10 +321,10 @@ class NewVersions:
         """An HLC time for an event that follows one at `time`."""
         return self._hybrid_clock.tick(self._clock.wall_ms(), time)
 
-    def actor_of(self, record: Record | None, marker: int) -> tuple[Actor, int]:
-        """The actor to go on with, and the marker."""
+    def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
+        """The actor to go on with, and the marker. `minted`: a new actor that no stored or sent event has."""
         if record is None or not vouches(marker, self._epochs.floor, self._member):
-            marker = self._epochs.mint()
+            marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
         elif record.clock.get(marker, 0) > _COUNTER_MAX:
             return self._epochs.mint(), marker
         return marker, marker

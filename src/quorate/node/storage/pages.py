@@ -12,6 +12,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -20,18 +21,19 @@ from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.errors import StorageError
 from quorate.core.limits import (
     PAGE_CACHE_BYTES,
+    PAGE_FETCHES_MAX,
     PAGED_KEYS_NOTED_MAX,
     PAGES_PUSHED_BYTES_MAX,
     PAGES_PUSHED_MAX,
     PAGES_STAGED_MS,
 )
 from quorate.core.messages import FLAG_CHANGES_CELLS, Message, PagesPush
-from quorate.core.pages.layout import is_paged, roots_in, roots_of
-from quorate.core.pages.merge import synced
+from quorate.core.pages.layout import is_paged, may_be_paged, roots_of
+from quorate.core.pages.merge import Merge, merging, synced
 from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, children_in, id_of, page_key, rows_in
 from quorate.core.pages.puts import as_contested
 from quorate.core.ports import Clock
-from quorate.core.record import Record
+from quorate.core.record import Record, decode_record
 from quorate.core.steps import Wait
 from quorate.node.storage.commit_queue import CommitQueue
 
@@ -41,6 +43,19 @@ _CACHED_PAGE_BYTES: Final = 300
 """What Python takes for an entry beside the page."""
 _URGENT: Final = 1 << 62
 """As `PageStore.written`: the collector should check the key's pages soon."""
+_SHORT_MERGE_STEPS: Final = 2
+_WAITS_MAX: Final = 4
+_MERGING: Final = -1
+_MERGED: Final = -2
+"""The holders of the trees of a long merge that is under way, and of the last finished one."""
+
+
+class LongMerge(PagesMissing):
+    """A peer's `record` differs much from this node's. The merge can be done when it has been prepared in steps."""
+
+    def __init__(self, pages: PageSet, record: Record) -> None:
+        super().__init__(pages, roots_of(record.cells))
+        self.record = record
 
 
 class Guard:
@@ -57,6 +72,10 @@ class Guard:
 
 def _ignore(*arguments: object) -> None:
     pass
+
+
+def _no_record(key: bytes) -> Record | None:
+    return None
 
 
 class PageStore:
@@ -79,6 +98,15 @@ class PageStore:
         """Storage key → trees that no record names yet, and until when they stay."""
         self.defer: Callable[[int, Message, float, PagesMissing], None] = _ignore
         """Fetch the pages that a member's message needs, and deliver it again. The number is its age."""
+        self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
+        """`node.peers.page_transfer.PageTransfer.supply`"""
+        self.own_record: Callable[[bytes], Record | None] = _no_record
+        """The record into which those of peers are merged."""
+        self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
+        """Storage key → holder → the trees that it works on, and until when they stay."""
+        self._merges: dict[bytes, Merge] = {}
+        """Storage key → its last long merge."""
+        self._merging: set[bytes] = set()
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key))
@@ -151,15 +179,71 @@ class PageStore:
         self._require(key, roots_of(record.cells))
 
     def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
-        """What `require` would raise for an encoded record."""
+        """What `require` or `require_short_merge` would raise for an encoded record."""
+        if not may_be_paged(body):
+            return None
         try:
-            self._require(key, roots_in(body))
+            record = decode_record(body)
+            self.require(key, record)
+            self.require_short_merge(key, record)
         except PagesMissing as missing:
             return missing
+        except msgspec.DecodeError:
+            pass  # The code that uses the record reports it.
         return None
 
+    def require_short_merge(self, key: bytes, record: Record) -> None:
+        """Raise `LongMerge` if a merge of `record` with this node's would hold up the node."""
+        own = self.own_record(key)
+        if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
+            raise LongMerge(self.of(key), record)
+
+    def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
+        if not is_paged(own) and not is_paged(record):
+            return False
+        try:
+            steps = merging(self.of(key), own, record, self._last_merge(key))
+            return next(islice(steps, _SHORT_MERGE_STEPS, None), None) is not None
+        except PagesMissing:
+            return False  # The merge itself restores the damaged page.
+
+    async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
+        """Merge `record` with this node's in steps, and remember the result for `synced`. False: that has failed."""
+        self._merging.add(key)
+        try:
+            own = self.own_record(key)
+            if own is not None and self._is_long(key, own, record):
+                self._merges[key] = await self._merged_in_steps(key, own, record, pause)
+        except StorageError as error:
+            self._merging.discard(key)
+            self.restore(error)
+            return False
+        self._merging.discard(key)
+        if len(self._merges) > PAGE_FETCHES_MAX:
+            del self._merges[next(iter(self._merges))]
+        return True
+
+    async def _merged_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
+        pages = self.of(key)
+        steps = merging(pages, own, record, self._last_merge(key))
+        try:
+            while True:
+                self.save(pages, _MERGING, next(steps))
+                await pause()
+        except StopIteration as end:
+            merge: Merge = end.value
+        self.save(pages, _MERGED, merge.roots)
+        self.hold(key, _MERGING, [])
+        return merge
+
+    def _last_merge(self, key: bytes) -> Merge | None:
+        """If its trees are still held."""
+        if key in self._merges and _MERGED not in self._holders(key):
+            del self._merges[key]
+        return self._merges.get(key)
+
     def defers(self, member: int, message: Message, age_ms: float, key: bytes, body: bytes) -> bool:
-        """True if the record in `message` names pages that are not here. The message comes again when they are."""
+        """True if the record in `message` needs pages or a long merge. The message comes again when it is ready."""
         try:
             missing = self.lacking(key, body)
         except StorageError:
@@ -169,20 +253,40 @@ class PageStore:
         return missing is not None
 
     def fetched(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
-        """Wait until the pages of a record from `member` are stored. False: that has failed."""
+        """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
 
-        def start(resume: Callable[[bool], None]) -> None:
+        def start(resume: Callable[[bool], None], waits: int = 0) -> None:
             try:
                 missing = self.lacking(key, body)
             except StorageError:
                 resume(False)
                 return
-            if missing is None:
-                resume(True)
+            if missing is None or waits == _WAITS_MAX:
+                resume(missing is None or isinstance(missing, LongMerge))
             else:
-                self.fetch(key, missing.ids, member, resume)
+                self.supply(missing, member, lambda done: start(resume, waits + 1) if done else resume(False))
 
         return Wait(start)
+
+    def save(self, pages: PageSet, holder: int, roots: list[bytes]) -> int:
+        """Store the pages that were made for unfinished work, and `hold` its trees. Returns their size."""
+        made = self._put_made(pages, roots)[1]
+        pages.made, pages.sources = {}, {}
+        self.hold(pages.key, holder, roots)
+        return sum(map(len, made))
+
+    def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
+        """Keep these trees for `PAGES_STAGED_MS`, in place of the last ones of `holder`."""
+        holders = self._holders(key)
+        holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
+        self._held.pop(key, None)
+        self._held[key] = holders
+        if len(self._held) > PAGED_KEYS_NOTED_MAX:
+            del self._held[next(iter(self._held))]
+
+    def _holders(self, key: bytes) -> dict[int, tuple[list[bytes], float]]:
+        now_ms = self._clock.monotonic_ms()
+        return {holder: held for holder, held in self._held.get(key, {}).items() if now_ms <= held[1]}
 
     def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
         """Keep these trees for `PAGES_STAGED_MS`, though no record names them yet."""
@@ -197,7 +301,8 @@ class PageStore:
     def staged(self, key: bytes) -> list[bytes]:
         if key in self._staged and self._staged[key][1] < self._clock.monotonic_ms():
             del self._staged[key]
-        return list(self._staged[key][0]) if key in self._staged else []
+        held = [root for roots, _ in self._holders(key).values() for root in roots]
+        return [*self._staged[key][0], *held] if key in self._staged else held
 
     def take_restored(self, key: bytes, encoded: bytes) -> None:
         """Store a page of a backup, after its children. Raises `PagesMissing`, `msgspec.DecodeError`."""
@@ -211,6 +316,13 @@ class PageStore:
         key, roots = pages.key, [*roots_of(record.cells), *pages.shown]
         if not roots:
             return None
+        sources, made = self._put_made(pages, roots)
+        fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
+        return PagesPush(key, sources, made) if made and fits else None
+
+    def _put_made(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+        """Returns the roots of the stored trees that these trees build on, and their new pages."""
+        key = pages.key
         sources = list(dict.fromkeys([*pages.sources, *[root for root in roots if root not in pages.made]]))
         self._require(key, sources)
         made = []
@@ -219,8 +331,7 @@ class PageStore:
             self.put(key, page, encoded)
             self.remember(page, encoded, rows)
             made.append(encoded)
-        fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
-        return PagesPush(key, sources, made) if made and fits else None
+        return sources, made
 
     def take(self, push: PagesPush) -> None:
         """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
@@ -254,7 +365,7 @@ class PageStore:
             return sync(left, right)
         pages = self.of(key)
         try:
-            merged = synced(pages, left, right)
+            merged = synced(pages, left, right, self._last_merge(key))
         except PagesMissing as missing:
             self.restore(missing)
             raise

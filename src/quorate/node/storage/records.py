@@ -187,6 +187,7 @@ class RecordStore:
         contested: CommitCallback | None = None,
         flags: int = 0,
         is_record: bool = False,
+        may_wait: bool = False,
     ) -> None:
         """Sync a peer's record into the local one; `callback(argument, durable)` follows. Raises `PeerError`, and
         `PagesMissing` before it has changed anything.
@@ -194,6 +195,7 @@ class RecordStore:
         `previous_digest`: see `messages.Write`. `contested`: the writer, who has sent these `flags`, has to know what
         else there is. If there is anything (`core.quorum.second_round`), `contested((argument, that), durable)` follows
         instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
+        `may_wait`: raise `LongMerge` rather than hold up the node.
         """
         theirs = None if is_record else record_of_peer(body)
         if theirs is not None and is_paged(theirs):
@@ -211,6 +213,8 @@ class RecordStore:
             self.recent.note_merged(key, {}, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
+        if may_wait and theirs is not None and theirs.cells:
+            self.pages.require_short_merge(key, theirs)
         self._merge_into(
             stored,
             theirs or record_of_peer(body),

@@ -38,6 +38,7 @@ from quorate.node.peers.steps import pause, run, together
 from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.live_buckets import is_refusal
+from quorate.node.serving.tree_builder import TreeBuilder
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.guesses import guess
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
@@ -59,6 +60,7 @@ class Committer:
         self._backup_pause = backup_pause
         self._guess = partial(guess, coordinator)
         self.watches = Watches(coordinator)
+        self._builder = TreeBuilder(coordinator)
         self._finished: dict[KeyName, list[int]] = {}
         """Primary → the transactions whose marks are no longer needed."""
 
@@ -113,6 +115,9 @@ class Committer:
 
     def receipts_last_ms(self) -> int:
         return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
+
+    def builder(self) -> TreeBuilder | None:
+        return self._builder if self._coordinator.view.level >= 3 and self._builder.fanout else None
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch:
         return self.watches.open(key, wake)

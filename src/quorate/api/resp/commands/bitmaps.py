@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import operator
 import re
+from collections.abc import Iterator
 from typing import Final, Literal
 
 from quorate.api.arguments import integer
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import integer_amount
 from quorate.core.errors import CallerError
+from quorate.data import slices
 from quorate.data.types import bitmaps
 from quorate.data.types.bitmaps import Field, Span
 
@@ -79,8 +81,8 @@ async def bitop(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await bitmaps.combine(call, target, sources, _OPERATIONS[name]))
 
 
-def _fields(arguments: list[bytes]) -> list[Field]:
-    fields, overflow, at = [], _OVERFLOWS[b"WRAP"], 2
+def _fields(arguments: list[bytes]) -> Iterator[Field]:
+    overflow, at = _OVERFLOWS[b"WRAP"], 2
     while at < len(arguments):
         verb = arguments[at].upper()
         end = at + _LENGTHS.get(verb, len(arguments))
@@ -88,12 +90,11 @@ def _fields(arguments: list[bytes]) -> list[Field]:
             raise CallerError("syntax error; use GET type offset, SET or INCRBY type offset number, or OVERFLOW mode")
         given, at = arguments[at + 1 : end], end
         if verb != b"OVERFLOW":
-            fields.append(_field(verb, given)._replace(overflow=overflow))
+            yield _field(verb, given)._replace(overflow=overflow)
         elif given[0].upper() in _OVERFLOWS:
             overflow = _OVERFLOWS[given[0].upper()]
         else:
             raise CallerError("Invalid OVERFLOW type specified: use WRAP, SAT or FAIL")
-    return fields
 
 
 def _field(verb: bytes, given: list[bytes]) -> Field:
@@ -111,10 +112,11 @@ def _field(verb: bytes, given: list[bytes]) -> Field:
 
 def _bitfield(read_only: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        fields = _fields(arguments)
+        fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_TURN)
         if read_only and any(field.action != "get" for field in fields):
             raise CallerError("BITFIELD_RO only supports the GET subcommand")
-        return replies.encode(await bitmaps.apply(call, call.key(arguments[1]), fields), call.resp3)
+        results = await bitmaps.apply(call, call.key(arguments[1]), fields)
+        return await long_replies.array(call, results, lambda result: replies.encode(result, call.resp3))
 
     return run
 

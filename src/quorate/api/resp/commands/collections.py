@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import chain
 from typing import Any, Final
 
 from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer, integer_option
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
@@ -15,7 +14,7 @@ from quorate.core.cells import values
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
-from quorate.data.types import cells
+from quorate.data.types import algebra, cells
 
 _PAGE_MIN: Final = 128
 """As in Redis, a scan returns a small collection whole, whatever COUNT says."""
@@ -43,7 +42,7 @@ def counting_common(kinds: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         keys = counted_keys(arguments, 1)
         limit = parse_options(arguments, 2 + len(keys), _LIMIT_OPTION).get(b"LIMIT", 0)
-        count = await cells.count_common(call, [call.key(name) for name in keys], kinds)
+        count = await algebra.count_common(call, [call.key(name) for name in keys], kinds)
         return replies.integer(min(count, limit or count))
 
     return run
@@ -58,12 +57,12 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
         found = await cells.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
-        replies.check_size([member for member, _ in found])
+        repeated = found if count < 0 else []  # Different members are within the limit of a read.
+        replies.check_size([member for member, _ in repeated])
         if encode is None or not with_values:
-            return replies.bulks([member for member, _ in found])
-        replies.check_size([value for _, value in found if isinstance(value, bytes)])
-        pairs = [(replies.bulk(member), encode(value, call.resp3)) for member, value in found]
-        return replies.array(map(replies.array, pairs) if call.resp3 else chain.from_iterable(pairs))
+            return await long_replies.array(call, found, lambda one: replies.bulk(one[0]))
+        replies.check_size([value for _, value in repeated if isinstance(value, bytes)])
+        return await long_replies.pairs(call, found, lambda one: replies.bulk(one[0]) + encode(one[1], call.resp3))
 
     return run
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
@@ -54,7 +54,7 @@ async def hget(call: Call, arguments: list[bytes]) -> bytes:
 async def hmget(call: Call, arguments: list[bytes]) -> bytes:
     found = await hashes.get(call, call.key(arguments[1]), arguments[2:])
     replies.check_size(found)
-    return replies.array([replies.optional(value, call.resp3) for value in found])
+    return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
 
 
 async def hstrlen(call: Call, arguments: list[bytes]) -> bytes:
@@ -63,15 +63,17 @@ async def hstrlen(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def hgetall(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.fields(await hashes.items(call, call.key(arguments[1])), call.resp3)
+    return await long_replies.fields(call, await hashes.items(call, call.key(arguments[1])))
 
 
 async def hkeys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks([field for field, _ in await hashes.items(call, call.key(arguments[1]))])
+    items = await hashes.items(call, call.key(arguments[1]))
+    return await long_replies.array(call, items, lambda item: replies.bulk(item[0]))
 
 
 async def hvals(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks([value for _, value in await hashes.items(call, call.key(arguments[1]))])
+    items = await hashes.items(call, call.key(arguments[1]))
+    return await long_replies.array(call, items, lambda item: replies.bulk(item[1]))
 
 
 _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)

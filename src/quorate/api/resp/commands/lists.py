@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
@@ -89,7 +89,8 @@ async def lindex(call: Call, arguments: list[bytes]) -> bytes:
 
 async def lrange(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
-    return replies.bulks(await lists.elements(call, key, _signed(arguments[2]), _signed(arguments[3])))
+    found = await lists.elements(call, key, _signed(arguments[2]), _signed(arguments[3]))
+    return await long_replies.array(call, found, replies.bulk)
 
 
 async def lpos(call: Call, arguments: list[bytes]) -> bytes:
@@ -106,7 +107,7 @@ async def lpos(call: Call, arguments: list[bytes]) -> bytes:
     found = found[abs(rank) - 1 :]
     if count is None:
         return replies.integer(found[0]) if found else replies.null(call.resp3)
-    return replies.array(map(replies.integer, found[: count or None]))
+    return await long_replies.array(call, found[:count] if count else found, replies.integer)
 
 
 async def lmove(call: Call, arguments: list[bytes]) -> bytes:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
+from quorate.api.resp.call import Call
 from quorate.core.errors import CallerError
 from quorate.core.numbers import number_of
 from quorate.core.sorted_sets import Entry, Place
@@ -44,11 +45,11 @@ def name_place(text: bytes, high: bool) -> Place:
     return Place(text[1:], (text[:1] == b"(") != high)
 
 
-def members(entries: Sequence[Entry], with_scores: bool, resp3: bool) -> bytes:
-    """The reply with these members. RESP2 has the scores between them, RESP3 an array for each."""
+async def members(call: Call, entries: list[Entry], with_scores: bool) -> bytes:
+    """The reply with these members. A long list is emptied."""
     if not with_scores:
-        return replies.array([replies.bulk(member) for _, member in entries])
-    return pairs(entries, resp3) if resp3 else flat(entries, resp3)
+        return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
+    return await long_replies.pairs(call, entries, lambda entry: b"".join(_pair(*entry, call.resp3)))
 
 
 def flat(entries: Sequence[Entry], resp3: bool) -> bytes:

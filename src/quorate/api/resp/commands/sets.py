@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
 from quorate.core.cells import SET
 from quorate.data.types import cells, sets
+from quorate.data.types.algebra import Operator
 
 _GROUP: Final = "set"
 
@@ -23,11 +24,12 @@ async def srem(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def smembers(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.members(map(replies.bulk, await sets.members(call, call.key(arguments[1]))), call.resp3)
+    return await long_replies.members(call, await sets.members(call, call.key(arguments[1])))
 
 
 async def smismember(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.array(map(replies.integer, await cells.contains(call, call.key(arguments[1]), SET, arguments[2:])))
+    found = await cells.contains(call, call.key(arguments[1]), SET, arguments[2:])
+    return await long_replies.array(call, found, replies.integer)
 
 
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
@@ -43,18 +45,18 @@ async def smove(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await sets.move(call, call.key(arguments[1]), call.key(arguments[2]), arguments[3]))
 
 
-def _combining(combine: sets.Combine) -> DataCommand:
+def _combining(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        found = await sets.combined(call, [call.key(name) for name in arguments[1:]], combine)
-        return replies.members(map(replies.bulk, found), call.resp3)
+        found = await sets.combined(call, [call.key(name) for name in arguments[1:]], operator)
+        return await long_replies.members(call, found)
 
     return run
 
 
-def _storing(combine: sets.Combine) -> DataCommand:
+def _storing(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         target, *keys = [call.key(name) for name in arguments[1:]]
-        return replies.integer(await sets.store_combined(call, target, keys, combine))
+        return replies.integer(await sets.store_combined(call, target, keys, operator))
 
     return run
 
@@ -73,11 +75,11 @@ COMMANDS = [
     on_key("spop", spop, 2, _ANY, "Remove random members of a set and answer them", WRITE, _GROUP),
     on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
     on_key("sscan", scanning(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
-    on_keys("sinter", _combining(sets.intersection), 2, _ANY, "What all these sets have", READ, _GROUP),
-    on_keys("sunion", _combining(sets.union), 2, _ANY, "What any of these sets has", READ, _GROUP),
-    on_keys("sdiff", _combining(sets.difference), 2, _ANY, "What only the first of these sets has", READ, _GROUP),
-    on_keys("sinterstore", _storing(sets.intersection), 3, _ANY, "Store what all these sets have", WRITE, _GROUP),
-    on_keys("sunionstore", _storing(sets.union), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
-    on_keys("sdiffstore", _storing(sets.difference), 3, _ANY, "Store what only the first set has", WRITE, _GROUP),
+    on_keys("sinter", _combining(Operator.INTERSECTION), 2, _ANY, "What all these sets have", READ, _GROUP),
+    on_keys("sunion", _combining(Operator.UNION), 2, _ANY, "What any of these sets has", READ, _GROUP),
+    on_keys("sdiff", _combining(Operator.DIFFERENCE), 2, _ANY, "What only the first of these sets has", READ, _GROUP),
+    on_keys("sinterstore", _storing(Operator.INTERSECTION), 3, _ANY, "Store what all these sets have", WRITE, _GROUP),
+    on_keys("sunionstore", _storing(Operator.UNION), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
+    on_keys("sdiffstore", _storing(Operator.DIFFERENCE), 3, _ANY, "Store what only the first set has", WRITE, _GROUP),
     on_keys("sintercard", _sintercard, 3, _ANY, "How many members all these sets have", READ, _GROUP, (2, 2, 1), 1),
 ]

@@ -11,20 +11,22 @@ from quorate.api.resp.commands import scores
 from quorate.api.resp.commands.collections import counting_common
 from quorate.api.resp.options import counted_keys
 from quorate.core.errors import CallerError
+from quorate.data import slices
 from quorate.data.types import sorted_sets
+from quorate.data.types.algebra import Operator
 
 _GROUP: Final = "sorted-set"
 _AGGREGATES: Final[dict[bytes, sorted_sets.Aggregate]] = {b"SUM": sorted_sets.total, b"MIN": min, b"MAX": max}
 
 
 def _parse(
-    call: Call, arguments: list[bytes], combine: sorted_sets.Combine, stores: bool
+    call: Call, arguments: list[bytes], operator: Operator, stores: bool
 ) -> tuple[sorted_sets.Combination, bool]:
     """The combination in `numkeys key [key …] [option …]`, and whether WITHSCORES is given."""
     keys = [call.key(name) for name in counted_keys(arguments, 1 + stores)]
-    known = [] if combine is sorted_sets.difference else [b"WEIGHTS", b"AGGREGATE"]
+    known = [] if operator is Operator.DIFFERENCE else [b"WEIGHTS", b"AGGREGATE"]
     known += [] if stores else [b"WITHSCORES"]
-    how, with_scores, at = sorted_sets.Combination(keys, [1.0] * len(keys), combine), False, 2 + stores + len(keys)
+    how, with_scores, at = sorted_sets.Combination(keys, [1.0] * len(keys), operator), False, 2 + stores + len(keys)
     while at < len(arguments):
         name = arguments[at].upper()
         at += 1
@@ -44,17 +46,18 @@ def _parse(
     return how, with_scores
 
 
-def _reader(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
+def _reader(name: str, operator: Operator, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        how, with_scores = _parse(call, arguments, combine, stores=False)
-        return scores.members(sorted(await sorted_sets.combined(call, how)), with_scores, call.resp3)
+        how, with_scores = _parse(call, arguments, operator, stores=False)
+        entries = await slices.in_order(call, await sorted_sets.combined(call, how))
+        return await scores.members(call, entries, with_scores)
 
     return on_keys(name, run, 3, ANY_NUMBER, summary, READ, _GROUP, (2, 2, 1), count_at=1)
 
 
-def _writer(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
+def _writer(name: str, operator: Operator, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        how, _ = _parse(call, arguments, combine, stores=True)
+        how, _ = _parse(call, arguments, operator, stores=True)
         return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
 
     return on_keys(name, run, 4, ANY_NUMBER, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)
@@ -63,13 +66,13 @@ def _writer(name: str, combine: sorted_sets.Combine, summary: str) -> Command:
 _ZINTERCARD: Final = "How many members all these sorted sets have"
 
 COMMANDS = [
-    _reader("zunion", sorted_sets.union, "What any of these sorted sets has"),
-    _reader("zinter", sorted_sets.intersection, "What all these sorted sets have"),
-    _reader("zdiff", sorted_sets.difference, "What only the first of these sorted sets has"),
+    _reader("zunion", Operator.UNION, "What any of these sorted sets has"),
+    _reader("zinter", Operator.INTERSECTION, "What all these sorted sets have"),
+    _reader("zdiff", Operator.DIFFERENCE, "What only the first of these sorted sets has"),
     on_keys(
         "zintercard", counting_common(sorted_sets.COMBINABLE), 3, ANY_NUMBER, _ZINTERCARD, READ, _GROUP, (2, 2, 1), 1
     ),
-    _writer("zunionstore", sorted_sets.union, "Store what any of these sorted sets has"),
-    _writer("zinterstore", sorted_sets.intersection, "Store what all these sorted sets have"),
-    _writer("zdiffstore", sorted_sets.difference, "Store what only the first sorted set has"),
+    _writer("zunionstore", Operator.UNION, "Store what any of these sorted sets has"),
+    _writer("zinterstore", Operator.INTERSECTION, "Store what all these sorted sets have"),
+    _writer("zdiffstore", Operator.DIFFERENCE, "Store what only the first sorted set has"),
 ]

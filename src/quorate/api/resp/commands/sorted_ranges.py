@@ -62,7 +62,7 @@ def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Comma
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, with_scores = _parse(arguments[2:], known, implied)
         found = await sorted_sets.entries_in(call, call.key(arguments[1]), chosen)
-        return scores.members(found, with_scores, call.resp3)
+        return await scores.members(call, found, with_scores)
 
     return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
 

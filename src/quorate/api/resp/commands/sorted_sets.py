@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import scores
@@ -14,6 +14,7 @@ from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.core.cells import SORTED_SET
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
+from quorate.data import slices
 from quorate.data.types import sorted_sets
 
 _GROUP: Final = "sorted-set"
@@ -42,7 +43,7 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
         if len(given) > 2:
             raise CallerError("INCR option supports a single increment-element pair")
         return _score(await sorted_sets.add(call, key, given[1], scores.score(given[0]), conditions), call.resp3)
-    entries = list(zip(map(scores.score, given[::2]), given[1::2], strict=True))
+    entries = await slices.collected(call, zip(map(scores.score, given[::2]), given[1::2], strict=True))
     added, changed = await sorted_sets.assign(call, key, entries, conditions)
     return replies.integer(added + changed if b"CH" in options else added)
 
@@ -63,7 +64,7 @@ async def zscore(call: Call, arguments: list[bytes]) -> bytes:
 
 async def zmscore(call: Call, arguments: list[bytes]) -> bytes:
     found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
-    return replies.array([_score(score, call.resp3) for score in found])
+    return await long_replies.array(call, found, lambda score: _score(score, call.resp3))
 
 
 def _score(score: float | None, resp3: bool) -> bytes:
@@ -93,7 +94,7 @@ def _pop(highest: bool) -> DataCommand:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
         entries = await sorted_sets.pop(call, call.key(arguments[1]), count, highest)
-        return scores.members(entries, True, call.resp3) if counted else scores.flat(entries, call.resp3)
+        return await scores.members(call, entries.copy(), True) if counted else scores.flat(entries, call.resp3)
 
     return run
 

@@ -25,6 +25,7 @@ class ScriptCalls:
 
     def __init__(self, call: Call, read_only: bool) -> None:
         self._call = call
+        call.script_is_late = call.connection.server.scripts.is_late
         self._read_only = read_only
         self._database = call.connection.database
         """A SELECT in the script lasts until the script ends."""

@@ -1,10 +1,15 @@
 -- JSON, with the functions and errors of Redis's library cjson.
 
-local error, type, tostring, tonumber, next, floor, huge = error, type, tostring, tonumber, next, math.floor, math.huge
+local stop_script = ...
+local error, type, tostring, tonumber, next = error, type, tostring, tonumber, next
+local floor, huge, min = math.floor, math.huge, math.min
 local find, match, gsub, sub = string.find, string.match, string.gsub, string.sub
 local byte, char, format, concat = string.byte, string.char, string.format, table.concat
 
 local DEPTH_MAX = 100
+-- The hook cannot interrupt one search. No script could convert a text of this size within its time.
+local TEXT_BYTES_MAX = 4194304
+local LONG = 65536
 local null = newproxy(false)
 
 local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n",
@@ -15,7 +20,21 @@ local function escaped(letter)
   return ESCAPES[letter] or format("\\u%04x", byte(letter))
 end
 
+-- An anchored pattern skips plain bytes several times as fast as a search does.
+local function long_json_text(text)
+  if #text >= TEXT_BYTES_MAX then stop_script() end
+  local parts, at = { '"' }, 1
+  while true do
+    local stop = match(text, '^[^%c"\\/\127]*()', at)
+    parts[#parts + 1] = sub(text, at, stop - 1)
+    if stop > #text then return concat(parts) .. '"' end
+    parts[#parts + 1] = gsub(sub(text, stop, stop + 1023), '[%c"\\/\127]', escaped)
+    at = min(stop + 1024, #text + 1)
+  end
+end
+
 local function json_text(text)
+  if #text > LONG then return long_json_text(text) end
   return '"' .. gsub(text, '[%c"\\/\127]', escaped) .. '"'
 end
 
@@ -83,7 +102,8 @@ end
 local function text_at(text, at)
   local parts = {}
   while true do
-    local stop = find(text, '[%c"\\]', at) or bad_json(at)
+    local stop = match(text, '^[^%c"\\]*()', at)
+    if stop > #text then bad_json(at) end
     parts[#parts + 1] = sub(text, at, stop - 1)
     local letter = sub(text, stop, stop)
     if letter == '"' then return concat(parts), stop + 1 end
@@ -150,6 +170,7 @@ return {
   decode = function(text)
     if type(text) == "number" then text = tostring(text) end
     if type(text) ~= "string" then error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2) end
+    if #text >= TEXT_BYTES_MAX then stop_script() end
     local value, at = json_at(text, 1, 0)
     if find(text, "[^ \t\r\n]", at) then bad_json(at) end
     return value

@@ -37,7 +37,8 @@ local function bulk(text)
 end
 
 local function line(mark, text)
-  return mark .. gsub(text, "[\r\n]", " ") .. "\r\n"
+  if find(text, "\r", 1, true) or find(text, "\n", 1, true) then text = gsub(text, "[\r\n]", " ") end
+  return mark .. text .. "\r\n"
 end
 
 local function double_text(number)

@@ -57,7 +57,7 @@ local function look()
 end
 
 -- The libraries keep the functions of `string` and `table` that they find, so `bounds` comes last.
-local bytes, replies, cjson, set_random_state = files.bytes(), files.replies(), files.cjson(), files.random()
+local bytes, replies, cjson, set_random_state = files.bytes(), files.replies(), files.cjson(stop), files.random()
 local cmsgpack, struct = files.cmsgpack(bytes), files.struct(bytes)
 files.bounds(check_time)
 

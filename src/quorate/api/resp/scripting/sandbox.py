@@ -125,6 +125,10 @@ class LuaSandbox:
             self.spent = True
         return done, reply, line
 
+    def is_late(self) -> bool:
+        """True if the running script will be stopped when its present command ends."""
+        return thread_time() > self._whole_end
+
     def _seconds_left(self) -> float:
         return min(self._own_end, self._whole_end) - thread_time()
 

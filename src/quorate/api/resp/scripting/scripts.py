@@ -116,6 +116,10 @@ class Scripts:
             raise CallerError(message)
         return replies.error(code, message)
 
+    def is_late(self) -> bool:
+        """True if the running script has used up its time."""
+        return self._sandbox is not None and self._sandbox.is_late()
+
     def _compiled(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
             from quorate.api.resp.scripting.sandbox import LuaSandbox  # noqa: PLC0415 - most nodes run no scripts

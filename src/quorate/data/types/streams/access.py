@@ -3,23 +3,54 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from functools import partial
+from typing import Final, TypeVar
 
 from quorate.core.cells import STREAM
 from quorate.core.changes import Change
-from quorate.core.pages.members import Members
+from quorate.core.errors import CallerError
+from quorate.core.limits import COLLECTION_READ_BYTES_MAX
+from quorate.core.pages.members import TOO_MUCH, Members
+from quorate.data import paged_reads
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import cells
-from quorate.data.types.streams.stored import Stream
+from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
 
 T = TypeVar("T")
+
+ENTRIES_PER_TURN: Final = 1_024
+_ENTRY_BYTES: Final = 32
+"""What an entry counts for beside its fields."""
 
 
 async def read(session: Session, key: Key, function: Callable[[Stream], T]) -> T:
     require_streams(session.database.store, [key])
     return await cells.look(session, key, STREAM, lambda members: function(Stream(members, session.now_ms())))
+
+
+async def entries(
+    session: Session, key: Key, first: Id, last: Id = ID_MAX, limit: int = -1, reverse: bool = False
+) -> list[Entry] | None:
+    """As `Stream.entries`. Other requests run while a long range is read. None: there is no stream."""
+    require_streams(session.database.store, [key])
+    members = await cells.members_of(session, key, STREAM)
+    if not members:
+        return None
+    stream, found, size_bytes = Stream(members, 0), list[Entry](), 0
+    step = min(ENTRIES_PER_TURN, members.chunk_members())
+    while True:
+        count = step if limit < 0 else min(step, limit - len(found))
+        part = await paged_reads.fetching(session.store, partial(stream.entries, first, last, count, reverse))
+        found += part
+        if len(part) < step or len(found) == limit:
+            return found
+        size_bytes += sum([_ENTRY_BYTES + sum(map(len, fields)) for _, fields in part])
+        if size_bytes > COLLECTION_READ_BYTES_MAX:
+            raise CallerError(TOO_MUCH)
+        first, last = (first, part[-1][0] - 1) if reverse else (part[-1][0] + 1, last)
+        await session.pause()
 
 
 async def update(session: Session, key: Key, function: Callable[[Stream], T]) -> T:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, entries_reply, id_reply, number, options
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, number, options
 from quorate.core.errors import CallerError
 from quorate.data.types.streams import access, entries
 from quorate.data.types.streams.entries import NewId, Trim
@@ -118,13 +118,10 @@ def _range(reverse: bool) -> DataCommand:
         first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
         count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
         limit = -1 if count is None else max(0, number(count))
-
-        def reply(stream: Stream) -> bytes:
-            if stream.exists and not limit:
-                return replies.null_array(call.resp3)
-            return entries_reply(stream.entries(first, last, limit, reverse), call.resp3)
-
-        return await access.read(call, call.key(arguments[1]), reply)
+        found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
+        if found is not None and not limit:
+            return replies.null_array(call.resp3)
+        return await long_entries_reply(call, found or [])
 
     return run
 

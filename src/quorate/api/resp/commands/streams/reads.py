@@ -10,7 +10,14 @@ from quorate.api.resp import replies
 from quorate.api.resp.blocked import Request, Taken, blocking
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, entries_reply, no_key_or_group, number
+from quorate.api.resp.commands.streams.syntax import (
+    GROUP,
+    SYNTAX,
+    entries_reply,
+    long_entries_reply,
+    no_key_or_group,
+    number,
+)
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.cells import STREAM
 from quorate.core.errors import CallerError
@@ -101,8 +108,8 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
             if start is None:
                 now: Id = await access.read(inside, key, partial(_start, given.ids[at] == b"+"))
                 start = after[at] = now
-            if entries := await access.read(inside, key, partial(Stream.entries, first=start + 1, limit=count)):
-                found.append((given.names[at], entries_reply(entries, inside.resp3)))
+            if entries := await access.entries(inside, key, start + 1, limit=count):
+                found.append((given.names[at], await long_entries_reply(inside, entries)))
         return Taken(_reply(found, inside.resp3)) if found else None
 
     return Request(list(dict.fromkeys(keys)), take, timeout_ms, None)

@@ -6,10 +6,12 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from quorate.api.resp import replies
+from quorate.api.resp import long_replies, replies
+from quorate.api.resp.call import Call
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.errors import CallerError
-from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Id, Stream, id_text, parse_id
+from quorate.data.types.streams.access import ENTRIES_PER_TURN
+from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, Stream, id_text, parse_id
 
 GROUP: Final = "stream"
 SYNTAX: Final = "syntax error"
@@ -72,6 +74,11 @@ def entry_reply(entry_id: Id, fields: list[bytes] | None, resp3: bool) -> bytes:
 
 def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool) -> bytes:
     return replies.array([entry_reply(entry_id, fields, resp3) for entry_id, fields in entries])
+
+
+async def long_entries_reply(call: Call, entries: list[Entry]) -> bytes:
+    """The same, while other requests run. A long list is emptied."""
+    return await long_replies.array(call, entries, lambda one: entry_reply(*one, call.resp3), step=ENTRIES_PER_TURN)
 
 
 def no_key_or_group(name: bytes, group: bytes, more: str = "") -> bytes:

@@ -1,0 +1,229 @@
+"""Large writes that replace a whole key: COPY, RENAME, and commands that store a result. From feature level 3.
+
+The new tree is built in steps, between which other requests run. One small write then adopts it
+(`core.pages.adoption`). So readers see the old value or the new one, and a failure before that write changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+
+from quorate.core import steps
+from quorate.core.cells import assigned_again
+from quorate.core.errors import StorageError
+from quorate.core.limits import MIB
+from quorate.core.pages import layout, tree
+from quorate.core.pages.adoption import Adoption, Builder
+from quorate.core.pages.excerpts import refuse_oversized_pages
+from quorate.core.pages.long_edits import LongEdit
+from quorate.core.pages.members import PagedMembers
+from quorate.core.pages.page_set import Row
+from quorate.core.record_types import Cell, Cells, CellValue, VersionVector
+from quorate.core.store import Collection, Failure, GetResult
+from quorate.data import paged_reads, slices
+from quorate.data.keys import Key
+from quorate.data.rights import Need, require
+from quorate.data.session import Failed, Session
+
+T = TypeVar("T")
+
+_MEMBERS_PER_STEP: Final = 1_024
+_DIFFERENCES_PER_STEP: Final = 32
+_FOLLOWING_ROUNDS_MAX: Final = 8
+_GONE: Final = Failure("unavailable", "the client has disconnected")
+
+
+def builder_for(session: Session, members: int, size_bytes: int = 0) -> Builder | None:
+    """None: a collection of this size is written in one step."""
+    transactions = None if session.in_script else session.database.store.transactions()
+    builder = None if transactions is None else transactions.builder()
+    return builder if builder is not None and (members > builder.fanout**2 or size_bytes > MIB) else None
+
+
+def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
+    """The same for a copy of what a get has `found`."""
+    if found.collection is None or not found.collection.is_paged:
+        return None
+    paged = layout.paged_in(found.collection.cells[0])
+    return builder_for(session, paged.count, paged.size_bytes)
+
+
+class _Build:
+    """One tree. At most one write may adopt it."""
+
+    def __init__(self, session: Session, builder: Builder, key: Key, there: GetResult) -> None:
+        self._session = session
+        self._fanout = builder.fanout
+        self._tree = builder.begin(session.database.store.pages(*key).key, there.context.clock, there.context.time)
+        self.edit = LongEdit(self._tree.pages, None, builder.fanout)
+
+    def adoption(self, seen: VersionVector | None = None) -> Adoption:
+        return Adoption(self.edit.top, self._tree.event[1], seen)
+
+    def clear(self) -> None:
+        self.edit = LongEdit(self._tree.pages, None, self._fanout)
+
+    def _cells(self, members: Iterable[tuple[bytes, CellValue]]) -> layout.Named:
+        actor, counter, time = self._tree.event
+        return {name: (Cell(name, actor, counter, time, value),) for name, value in members}
+
+    def adding(self, members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+        """The steps that add new names."""
+        yield from self.edit.change({}, self._cells(members))
+
+    def adding_without_order(self, members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+        for _ in self.adding(members):
+            self.edit.backlog.clear()
+            yield
+
+    def ordering(self, rows: list[Row]) -> Iterator[None]:
+        self.edit.edit_order({row[0]: row for row in rows})
+        yield
+
+    def replacing(self, names: list[bytes], members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+        """The steps that remove `names`, and add `members`."""
+        before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
+        yield from self.edit.change(before, self._cells(members))
+
+    async def do(self, work: Iterator[None]) -> None:
+        """Other requests run after each step."""
+        try:
+            for _ in work:
+                await self._save(False)
+        except StorageError as error:
+            raise Failed(Failure("unavailable", f"this node's disk failed: {error}")) from error
+
+    async def complete(self) -> None:
+        await self.do(self.edit.settle())
+        await self._save(True)
+
+    async def _save(self, is_complete: bool) -> None:
+        refuse_oversized_pages(self._tree.pages, 0)
+        if problem := await steps.Wait[str](partial(self._tree.save, self.edit.roots, is_complete)):
+            raise Failed(Failure("unavailable", problem))
+        if not self._session.connected:
+            raise Failed(_GONE)
+
+
+async def _target(session: Session, key: Key) -> GetResult:
+    """What the key holds, outside any transaction. A user who may only write it is not shown the result."""
+    require(session.account, Need.WRITE, key[0])
+    return await Session(session.database).get_before_write(key)
+
+
+async def of_members(
+    session: Session, builder: Builder, key: Key, kind: bytes, members: list[tuple[bytes, CellValue]]
+) -> Adoption:
+    """A tree for `key` with these different members. The list may be emptied."""
+    build = _Build(session, builder, key, await _target(session, key))
+    members = await slices.in_order(session, members)
+    members.reverse()
+    while members:
+        await build.do(build.adding([(kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]]))
+        del members[-_MEMBERS_PER_STEP:]
+    await build.complete()
+    return build.adoption()
+
+
+class Copy:
+    """A copy of a large collection for another key. It can follow the changes of its source."""
+
+    def __init__(self, session: Session, source: Key, target: Key) -> None:
+        self._session = session
+        self._source = source
+        self._target = target
+        self._pages = session.database.store.pages(*source)
+        self._build: _Build | None = None
+        self._copied: PagedMembers | None = None
+        """The version of the source that the copy equals."""
+        self._kind = b""
+        self._roots: list[bytes] = []
+
+    async def follow(self, overwrite: bool) -> None:
+        """Copy the source, and then its changes, until few are left. No key is locked meanwhile."""
+        session = self._session
+        if not overwrite and (await _target(session, self._target)).found:
+            return
+        for _ in range(_FOLLOWING_ROUNDS_MAX):
+            found = await session.get_before_write(self._source)
+            builder = builder_to_copy(session, found)
+            if builder is None or found.collection is None:
+                return
+            if await self.update(session, builder, found.collection) < _DIFFERENCES_PER_STEP:
+                return
+
+    async def update(self, session: Session, builder: Builder, collection: Collection) -> int:
+        """Make the copy equal to the `collection` that `session` has read. Returns how many members have changed."""
+        if self._build is None:
+            self._build = _Build(self._session, builder, self._target, await _target(session, self._target))
+        own = session.store.pages(*self._source)  # A transaction may have made some of the pages.
+        roots = own.roots or layout.roots_of(collection.cells)
+        self._pages.made.update(own.made)
+        self._pages.roots, self._roots = [*self._roots, *roots], roots
+        old = self._copied if self._kind == collection.cells[0].name else None
+        new, self._copied = PagedMembers(self._pages, collection), None
+        await self._read(builder, lambda: new.shown)
+        count = await (self._all(builder, new) if old is None else self._differences(builder, old, new))
+        await self._build.complete()
+        self._copied, self._kind = new, collection.cells[0].name
+        return count
+
+    def adoption(self, seen: VersionVector | None = None) -> Adoption:
+        """Of the version that `update` has copied."""
+        assert self._build is not None, "it was updated"
+        return self._build.adoption(seen)
+
+    async def cells(self, builder: Builder, begin: int, end: int) -> Cells:
+        """Some members of the version that `update` has copied."""
+        assert self._copied is not None, "it was updated"
+        return await self._read(builder, partial(self._copied.slice, begin, end))
+
+    def step(self) -> int:
+        """How many members `cells` should read at a time."""
+        assert self._copied is not None, "it was updated"
+        return min(_MEMBERS_PER_STEP // 2, self._copied.chunk_members())
+
+    async def _read(self, builder: Builder, reader: Callable[[], T]) -> T:
+        """Pages that other nodes have sent are kept for this one read only."""
+        pages = self._pages
+        pages.fetched, pages.fetched_bytes = {}, 0
+        builder.keep(pages)
+
+        def read() -> T:
+            pages.misses = 0  # Otherwise each fetch would bring more and more pages that were not asked for.
+            return reader()
+
+        return await paged_reads.fetching(self._session.database.store, read)
+
+    async def _all(self, builder: Builder, new: PagedMembers) -> int:
+        build, step = self._build, min(_MEMBERS_PER_STEP, new.chunk_members())
+        assert build is not None
+        build.clear()
+        for begin in range(0, len(new), step):
+            cells = await self._read(builder, partial(new.slice, begin, begin + step))
+            await build.do(build.adding_without_order(assigned_again(cells)))
+
+        def by_score(begin: int) -> list[Row]:
+            return list(tree.between(self._pages, new.shown.order, begin, begin + step))
+
+        for begin in range(0, len(new) if new.shown.order else 0, step):
+            await build.do(build.ordering(await self._read(builder, partial(by_score, begin))))
+        return len(new)
+
+    async def _differences(self, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
+        build, count, after = self._build, 0, b""
+        assert build is not None
+
+        def read() -> list[tuple[Row | None, Row | None]]:
+            pairs = tree.differences(self._pages, old.shown.root, new.shown.root, after)
+            return list(islice(pairs, min(_DIFFERENCES_PER_STEP, new.chunk_members())))
+
+        while pairs := await self._read(builder, read):
+            names = [row[0] for one, other in pairs if (row := one or other)]
+            cells = tuple([cell for _, row in pairs if row for cell in layout.cells_in(row)])
+            await build.do(build.replacing(names, assigned_again(cells)))
+            count, after = count + len(names), names[-1]
+        return count
