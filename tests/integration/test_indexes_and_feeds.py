@@ -7,7 +7,6 @@ from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
@@ -19,8 +18,6 @@ from tests.patience import answered, succeeded
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
-
-CONNECTIONS_MAX = 50
 
 
 def run(cluster: Cluster, *arguments: object) -> list[str]:
@@ -35,25 +32,14 @@ def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, 
 
 
 def events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
-    """The changes from now on, and {} for each cursor. If a poll times out, it reconnects, as a browser does."""
-    cursor = "now"
-    for _ in range(CONNECTIONS_MAX):
-        with http(cluster, f"changes?cursor={cursor}", Accept="text/event-stream") as stream:
-            for line in stream:
-                if line.startswith(b"id: "):
-                    cursor = quote(line[4:].strip(), safe="")
-                    yield {}
-                elif line.startswith(b"data: {"):
-                    yield json.loads(line[5:])
-                elif line.startswith(b"event: problem"):
-                    assert json.loads(next(stream)[5:])["status"] in (503, 504)
-                    break
-            else:
-                raise AssertionError("the stream has ended")
+    """The changes from now on, and {} for each cursor."""
+    with http(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
+        for line in stream:
+            if line.startswith((b"id: ", b"data: {")):
+                yield json.loads(line[5:]) if line.startswith(b"data") else {}
 
 
 def built_everywhere(cluster: Cluster) -> bool:
-    """The state "ready" covers only the nodes that have answered."""
     with Link(cluster.address()) as link:
         found = link.document("KV.INDEX", "LIST", "users")
     return not found["missing"] and {found["feed"], *[index["state"] for index in found["indexes"]]} == {"ready"}

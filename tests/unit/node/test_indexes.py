@@ -272,3 +272,19 @@ def test_what_is_refused() -> None:
         assert isinstance(call(cluster, *command), ReplyError), command
     assert query(cluster, "FROM", 2, "TO", 1) == []
     assert [index["name"] for index in indexes(cluster)] == ["n"]
+
+
+def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
+    cluster = MembershipCluster(3)
+    fill(cluster)
+    cluster.nodes[3].indexes.backfill.stop()
+    call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
+    cluster.world.run(2_000)
+    cluster.muted.add(3)
+    assert indexes(cluster)[0]["state"] == "building"
+    cluster.kill(3)
+    until_ready(cluster)
+    assert query(cluster) == KEYS
+    cluster.kill(2)
+    cluster.world.run(100)
+    assert indexes(cluster)[0]["state"] == "building"

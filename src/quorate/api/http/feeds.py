@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 import msgspec
@@ -26,6 +27,8 @@ from quorate.data.typed_values import siblings_of
 EVENT_STREAM: Final = "text/event-stream"
 IDLE_POLLS: Final = 50
 """An idle stream sends its cursor after so many polls. That keeps the cursor young and the connection open."""
+FAILING_MS_MAX: Final = 30_000
+"""A stream ends if its polls have failed for so long. The client may then reach a healthier node."""
 
 CURSOR = Parameter(
     "cursor", "query", "An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.",
@@ -64,9 +67,13 @@ async def turn_off(call: Call) -> web.StreamResponse:
 
 
 async def get_changes(call: Call) -> web.StreamResponse:
-    page = await _page(call, call.options.get(LAST_EVENT.name) or call.options.get("cursor", ""))
+    resumed = call.options.get(LAST_EVENT.name)
+    after = resumed or call.options.get("cursor", "")
     if EVENT_STREAM in call.request.headers.get("Accept", "") and call.request.method == "GET":
-        return await _stream(call, page)
+        # A browser stops reconnecting if it gets an error status.
+        first = await _poll(call, after, inf if resumed else -inf)
+        return await _stream(call, first or feeds.ChangesPage([], after, False))
+    page = await _page(call, after)
     document = ChangesDocument(list(map(_document, page.changes)), page.cursor, page.more)
     return await send(call, 200, json_headers(), msgspec.json.encode(document))
 
@@ -76,17 +83,28 @@ async def _page(call: Call, after: str) -> feeds.ChangesPage:
     return await call.perform(lambda session: feeds.changes(session, call.store, call.path["bucket"], after, limit))
 
 
+async def _poll(call: Call, after: str, until_ms: float) -> feeds.ChangesPage | None:
+    """None: the poll has failed before `until_ms`, and the next one may succeed."""
+    try:
+        return await _page(call, after)
+    except Problem as problem:
+        if problem.status in (503, 504) and call.server.clock.monotonic_ms() < until_ms:
+            return None
+        raise
+
+
 def _document(change: feeds.KeyChange) -> ChangeDocument:
     key, event, result = change
     return ChangeDocument(name_of(key), event, encode_context(result.context), documents_of(siblings_of(result)))
 
 
 async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
-    """Send events until the client leaves, the node stops, or a page fails."""
+    """Send events until the client leaves, the node stops, the feed refuses the cursor, or polls keep failing."""
     headers = {"Content-Type": EVENT_STREAM, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers={**headers, "Quorate-Request-Id": call.request_id, "Server": "Quorate"})
     response.force_close()
-    repeats, idle = Repeats(), IDLE_POLLS
+    repeats, idle, clock = Repeats(), IDLE_POLLS, call.server.clock
+    polled_ms = clock.monotonic_ms()
     with suppress(ConnectionError):
         await response.prepare(call.request)
         try:
@@ -98,7 +116,9 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
                     await _write(call, response, _events(new, page.cursor))
                 await asyncio.sleep(0 if page.more else POLL_MS / 1000)
                 call.server.check_again(call)
-                page = await _page(call, page.cursor)
+                polled = await _poll(call, page.cursor, polled_ms + FAILING_MS_MAX)
+                page = polled or feeds.ChangesPage([], page.cursor, False)
+                polled_ms = clock.monotonic_ms() if polled else polled_ms
         except Problem as problem:
             await response.write(b"event: problem\ndata: %b\n\n" % problem.body(call.request_id))
         await response.write_eof()

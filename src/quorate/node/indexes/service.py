@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from msgspec.structs import replace
@@ -120,11 +120,24 @@ class IndexService:
             return IndexesDocument([], [])
         usable = [member for member in others if self._peers.usable(member)]
         found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
-        reports = [self._partitions_done(bucket), *[answer.done for answer in found.values()]]
-        total = len(reports) * self._view.ring.partitions
-        shown = {one.name: _document(one, sum([done.get(one.id, 0) for done in reports]), total) for one in indexes}
-        feed, missing = shown.pop(FEED.name, None), [member for member in others if member not in found]
+        reports = {self._ports.number: self._partitions_done(bucket)} | {at: one.done for at, one in found.items()}
+        missing = [member for member in others if member not in found]
+        # A silent member may still be building. One that is down counts only if queries cannot do without it.
+        silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
+        total = (len(reports) + len(silent)) * self._view.ring.partitions
+        shown = {
+            one.name: _document(one, sum([done.get(one.id, 0) for done in reports.values()]), total) for one in indexes
+        }
+        feed = shown.pop(FEED.name, None)
         return IndexesDocument(list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state)
+
+    def _have_quorums(self, name: bytes, members: Container[int]) -> bool:
+        """True if `members` include r replicas of each partition."""
+        bucket = self._view.bucket(name)
+        return all(
+            sum([member in members for member in one.replicas]) >= min(bucket.r, len(one.replicas))
+            for one in bucket.placements
+        )
 
     def _partitions_done(self, bucket: bytes) -> dict[int, int]:
         builds, count = self._entries.builds, self._view.ring.partitions

@@ -1,0 +1,50 @@
+"""Server-sent events outlast polls that fail."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.api.http import feeds as http_feeds
+from quorate.core.store import Failure
+from quorate.data import feeds
+from quorate.data.session import Failed
+from tests.unit.http_session import Session, run
+
+PATH = "/v1/buckets/carts/changes"
+
+
+def fail_polls(monkeypatch: pytest.MonkeyPatch, http: Session, *failing: bool) -> list[str]:
+    """Each poll takes ten seconds, and those after `failing` all fail. Returns a list that gets their cursors."""
+    cursors: list[str] = []
+
+    async def changes(session: Any, node: Any, bucket: bytes, cursor: str, limit: int) -> feeds.ChangesPage:
+        cursors.append(cursor)
+        http.clock.monotonic += 10_000
+        if len(cursors) > len(failing) or failing[len(cursors) - 1]:
+            raise Failed(Failure("unavailable", "too few replicas answer"))
+        return feeds.ChangesPage([], f"after{len(cursors)}", False)
+
+    monkeypatch.setattr(feeds, "changes", changes)
+    monkeypatch.setattr(http_feeds, "POLL_MS", 0)
+    return cursors
+
+
+def test_a_stream_repeats_a_failed_poll_and_ends_only_if_polls_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(http: Session) -> None:
+        cursors = fail_polls(monkeypatch, http, False, True, True, False)
+        assert b"event: problem" in (await http.get(PATH, Accept="text/event-stream")).body
+        assert cursors == ["", *["after1"] * 3, *["after4"] * 3]
+
+    run(story)
+
+
+def test_only_a_new_stream_gets_an_error_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(http: Session) -> None:
+        cursors = fail_polls(monkeypatch, http)
+        assert (await http.get(PATH, Accept="text/event-stream")).status == 503
+        assert (await http.get(PATH, Accept="text/event-stream", Last_Event_ID="seen")).status == 200
+        assert set(cursors[1:]) == {"seen"}
+
+    run(story)
