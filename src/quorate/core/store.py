@@ -592,6 +592,14 @@ class ClusterAdmin(Protocol):
         """Does this node believe that `member` answers? Always true of itself unless it is fenced."""
         ...
 
+    def level(self) -> int:
+        """The feature level in this node's ring."""
+        ...
+
+    def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
+        """None once a majority has this node's ring, and this node has every ring that a majority had at the call."""
+        ...
+
     def lacking(self) -> str:
         """Why clients should use another node for now; empty: this one is ready (see `node.reports.readiness`)."""
         ...

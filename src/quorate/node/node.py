@@ -51,6 +51,7 @@ from quorate.node.peers.newcomers import Newcomers
 from quorate.node.peers.page_transfer import PageTransfer
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.publishing import Publishing
+from quorate.node.peers.steps import run
 from quorate.node.ports import Ports
 from quorate.node.registers.acceptor import Acceptor
 from quorate.node.registers.settling import Settling
@@ -60,6 +61,7 @@ from quorate.node.reports.inspection import Inspection
 from quorate.node.reports.key_count import KeyCount
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.staleness import Staleness
+from quorate.node.ring.confirmation import confirm_ring
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.service import RingService
 from quorate.node.ring.vacant_buckets import VacantBuckets
@@ -344,6 +346,12 @@ class Node:
     def reachable(self, member: int) -> bool:
         """Is there a connection, and nothing that speaks against the peer's answering on it? Does this node serve?"""
         return self.peers.usable(member) and (member != self.ports.number or self.serves)
+
+    def level(self) -> int:
+        return self.view.metadata.level
+
+    def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
+        run(confirm_ring(self.ports, self.view, self.peers, self.rings), reply)
 
     def lacking(self) -> str:
         return self.readiness.lacking()

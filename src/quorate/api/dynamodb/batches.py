@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.items import checked_write, projected
-from quorate.api.dynamodb.shapes import checked_request, list_of, map_of, shown, structure, violations
+from quorate.api.dynamodb.items import checked_write, parsed_write, projected
+from quorate.api.dynamodb.shapes import (
+    checked_request,
+    list_of,
+    map_of,
+    named,
+    shown,
+    structure,
+    unquoted_violation,
+    violations,
+)
 from quorate.core.errors import CallerError
 from quorate.core.tables import limits
-from quorate.core.tables.errors import Mismatch, invalid
+from quorate.core.tables.errors import Mismatch, TableError, invalid
 from quorate.core.tables.table import KEY_MISMATCH, Table
 from quorate.core.tables.values import SEVERAL_TYPES, Item, checked_item, item_size
 from quorate.data import session as sessions
@@ -26,6 +36,13 @@ R = TypeVar("R")
 
 _DUPLICATES: Final = "Provided list of item keys contains duplicates"
 _NAMED: Final = structure(TableName=TABLE_NAME)
+_NOT_EMPTY: Final = "have length greater than or equal to 1"
+_NAME_RULES: Final = (
+    "have length less than or equal to 255",
+    "have length greater than or equal to 3",
+    "satisfy regular expression pattern: [a-zA-Z0-9_.-]+",
+)
+_PROJECTIONS: Final = ("ProjectionExpression", "AttributesToGet")
 
 
 class _Get(NamedTuple):
@@ -36,16 +53,18 @@ class _Get(NamedTuple):
     clauses: Clauses
 
 
-def _table_name(label: str) -> str:
-    name: str = checked_request(_NAMED, {"TableName": label})["TableName"]
+def _table_name(label: str, quoted: Callable[[], str]) -> str:
+    """`quoted` gives the request's `RequestItems` for the error."""
+    try:
+        name: str = checked_request(_NAMED, {"TableName": label})["TableName"]
+    except TableError:
+        raise _bad_map(quoted(), "keys", *_NAME_RULES) from None
     return name
 
 
-def _parts(request: Document, operation: str) -> Document:
-    if not request.get("RequestItems"):
-        raise invalid(f"The requestItems parameter is required for {operation}")
-    parts: Document = request["RequestItems"]
-    return parts
+def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
+    rule = f"Map {part} must satisfy constraint: [{', '.join([f'Member must {rule}' for rule in rules])}]"
+    return violations(f"Value '{quoted}' at 'requestItems' failed to satisfy constraint: {rule}")
 
 
 async def _try_each(call: Call, parts: Sequence[T], run: Callable[[T], sessions.Operation[R]]) -> list[R | Exception]:
@@ -65,7 +84,7 @@ async def _try_each(call: Call, parts: Sequence[T], run: Callable[[T], sessions.
 
 
 async def batch_get_item(call: Call, request: Document) -> Document:
-    parts = _parts(request, "BatchGetItem")
+    parts = request["RequestItems"]
     gets = await _checked_gets(call, parts)
     results = await _try_each(call, gets, lambda get: load(call.session, get.table.key_of(get.key), ITEMS))
     responses: dict[str, list[Item]] = {label: [] for label in parts}
@@ -83,15 +102,22 @@ async def batch_get_item(call: Call, request: Document) -> Document:
 
 
 async def _checked_gets(call: Call, parts: Document) -> list[_Get]:
+    if not parts:
+        raise unquoted_violation("RequestItems", _NOT_EMPTY)
     for label, part in parts.items():
-        if len(part["Keys"]) > limits.BATCH_GETS_MAX:
-            rule = f"Member must have length less than or equal to {limits.BATCH_GETS_MAX}"
-            raise violations(f"Value at 'RequestItems.{label}.member.Keys' failed to satisfy constraint: {rule}")
+        if not 1 <= len(part["Keys"]) <= limits.BATCH_GETS_MAX:
+            rule = f"have length less than or equal to {limits.BATCH_GETS_MAX}" if part["Keys"] else _NOT_EMPTY
+            raise unquoted_violation(f"RequestItems.{label}.member.Keys", rule)
+    # All tables must use the same form of projection.
+    forms = {name: part[name] for part in parts.values() for name in _PROJECTIONS if name in part}
+    if len(forms) > 1:
+        clauses_of(forms)
     if sum([len(part["Keys"]) for part in parts.values()]) > limits.BATCH_GETS_MAX:
         raise invalid("Too many items requested for the BatchGetItem call")
     gets = []
     for label, part in parts.items():
-        name, keys, clauses = _table_name(label), [checked_item(key) for key in part["Keys"]], clauses_of(part)
+        name = _table_name(label, partial(shown, parts))
+        keys, clauses = [checked_item(key) for key in part["Keys"]], clauses_of(part)
         if any(key in keys[:at] for at, key in enumerate(keys)):
             raise invalid(_DUPLICATES)
         table = await call.readable(name)
@@ -102,18 +128,16 @@ async def _checked_gets(call: Call, parts: Document) -> list[_Get]:
 
 
 async def batch_write_item(call: Call, request: Document) -> Document:
-    parts = _parts(request, "BatchWriteItem")
-    for part in parts.values():
-        if not 1 <= len(part) <= limits.BATCH_WRITES_MAX:
-            rules = (
-                f"less than or equal to {limits.BATCH_WRITES_MAX}, Member must have length greater than or equal to 1"
-            )
-            rule = f"Map value must satisfy constraint: [Member must have length {rules}]"
-            raise violations(f"Value '{shown(parts)}' at 'requestItems' failed to satisfy constraint: {rule}")
+    parts = request["RequestItems"]
+    quoted = partial(shown, parts, _WRITES)
+    if not parts:
+        raise invalid("The requestItems parameter is required for BatchWriteItem")
+    if not all(1 <= len(part) <= limits.BATCH_WRITES_MAX for part in parts.values()):
+        raise _bad_map(quoted(), "value", f"have length less than or equal to {limits.BATCH_WRITES_MAX}", _NOT_EMPTY)
     entries = [(label, entry) for label, part in parts.items() for entry in part]
     if len(entries) > limits.BATCH_WRITES_MAX:
         raise invalid("Too many items requested for the BatchWriteItem call")
-    checked = [await _checked_entry(call, _table_name(label), entry) for label, entry in entries]
+    checked = [await _checked_entry(call, _table_name(label, quoted), entry) for label, entry in entries]
     if len({write.key for write in checked}) < len(checked):
         raise invalid(_DUPLICATES)
     meter = Meter(request)
@@ -141,16 +165,20 @@ async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write
     ((member, request),) = entry.items()
     try:
         kind = writes.PUT if member == "PutRequest" else writes.DELETE_ITEM
-        return await checked_write(call, kind, {"TableName": name, **request})
+        return await checked_write(call, parsed_write(kind, {"TableName": name, **request}))
     except Mismatch as error:
         raise error if "Index Key" in str(error) else invalid(KEY_MISMATCH) from None
 
 
-_GETS: Final = structure("Keys", Keys=list_of(ATTRIBUTES, 1), ConsistentRead=FLAG, **PROJECTION)
-_WRITE: Final = structure(PutRequest=structure("Item", Item=ATTRIBUTES), DeleteRequest=structure("Key", Key=ATTRIBUTES))
+_GETS: Final = structure("Keys", Keys=list_of(ATTRIBUTES), ConsistentRead=FLAG, **PROJECTION)
+_WRITE: Final = structure(
+    PutRequest=named("PutRequest", structure("Item", Item=ATTRIBUTES)),
+    DeleteRequest=named("DeleteRequest", structure("Key", Key=ATTRIBUTES)),
+)
+_WRITES: Final = map_of(list_of(named("WriteRequest", _WRITE)))
 OPERATIONS: Final = {
     "BatchGetItem": Operation(batch_get_item, structure("RequestItems", **CAPACITY, RequestItems=map_of(_GETS))),
     "BatchWriteItem": Operation(
-        batch_write_item, structure("RequestItems", **CAPACITY, **METRICS, RequestItems=map_of(list_of(_WRITE)))
+        batch_write_item, structure("RequestItems", **CAPACITY, **METRICS, RequestItems=_WRITES), has_older_wording=True
     ),
 }

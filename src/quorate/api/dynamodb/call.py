@@ -10,6 +10,7 @@ from quorate.core.tables.table import Table
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.receipts import Attempt
 
 Document = dict[str, Any]
 
@@ -29,6 +30,8 @@ class Call(NamedTuple):
     region: str = "us-east-1"
     """The one that the client has signed for. It only appears in ARNs."""
     host: str = "localhost"
+    attempt: Attempt | None = None
+    """Of a write whose client sends an id."""
 
     def readable(self, name: str) -> Coroutine[Any, Any, Table]:
         return self.catalog.table(self.session, name, Need.READ)
@@ -44,3 +47,5 @@ class Operation(NamedTuple):
     run: Callable[[Call, Document], Coroutine[Any, Any, Document]]
     shape: Shape
     is_audited: bool = False
+    has_older_wording: bool = False
+    """See `TableError.older_wording`."""

@@ -62,7 +62,8 @@ def clauses_of(request: Document, *with_values: str) -> Clauses:
         raise invalid("ExpressionAttributeNames can only be specified when using expressions")
     if "ExpressionAttributeValues" in request and not any(name in request for name in with_values):
         absent = f"{' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
-        raise invalid(f"ExpressionAttributeValues can only be specified when using expressions: {absent}")
+        message = "ExpressionAttributeValues can only be specified when using expressions"
+        raise invalid(message).formerly(f"{message}: {absent}")
     clauses = _of_expressions(request) if expressions else _of_legacy(request)
     if "KeyConditions" in request:
         return clauses._replace(keys=legacy.key_conditions_of(request["KeyConditions"]))

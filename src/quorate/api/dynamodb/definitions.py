@@ -71,8 +71,10 @@ def new_table(request: Document, table_id: str, now_ms: int) -> Table:
             "number of attributes defined in AttributeDefinitions"
         )
     stream = request.get("StreamSpecification", {})
-    if stream.get("StreamEnabled") or "StreamViewType" in stream:
+    if stream.get("StreamEnabled"):
         table = _with_stream(table, stream, now_ms)
+    elif "StreamViewType" in stream:
+        raise invalid_parameter("Table is being created with a stream disabled, UpdateViewType should not be specified")
     return with_tags(table, request.get("Tags", ()))
 
 
@@ -134,7 +136,7 @@ def _check_supported(request: Document) -> None:
             raise unsupported(parameter)
     encryption = request.get("SSESpecification", {})
     if encryption.get("Enabled"):
-        raise unsupported("SSESpecification. Encrypt the disks of the nodes instead")
+        raise unsupported("SSESpecification", "Encrypt the disks of the nodes instead")
     for name in ("SSEType", "KMSMasterKeyId"):
         if name in encryption:
             raise invalid_parameter(f"{name} can not be specified if Enabled is false")
@@ -259,6 +261,8 @@ def _check_index_updates(updates: Sequence[Document]) -> None:
     if not all(updates):
         members = ", ".join([f"GlobalSecondaryIndexUpdate.{verb}" for verb in ("Update", "Create", "Delete")])
         raise invalid_parameter(f"One of {members} must not be null")
+    if any(len(update) > 1 for update in updates):
+        raise invalid_parameter("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate")
     names = [action["IndexName"] for update in updates for action in update.values()]
     if len(set(names)) < len(names):
         name = max(names, key=names.count)
@@ -278,9 +282,9 @@ def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str])
             if index is not None:
                 raise invalid("Attempting to create an index which already exists")
             known = attribute_types(table)
-            for key, kind in kinds.items():
-                if known.get(key, kind) != kind:
-                    raise invalid_parameter(f"Cannot change the type of the key attribute {key}")
+            for key in [element["AttributeName"] for element in given["KeySchema"]]:
+                if key in known and kinds.get(key, known[key]) != known[key]:
+                    raise invalid_parameter(f"Attributes cannot be redefined. The type of {key} is {known[key]}")
             table = _with_index(table, given, kinds, local=False)
             continue
         if index is None or index.local:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Mapping
-from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from aiohttp import web
+from multidict import MultiMapping
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
@@ -25,7 +25,7 @@ from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body
 from quorate.api.http.connection import HttpConnection
 from quorate.api.http.problems import Problem
-from quorate.api.logins import Login
+from quorate.api.logins import Login, Logins
 from quorate.core import steps
 from quorate.core.access_keys import access_key
 from quorate.core.ring.secrets import ClusterSecret
@@ -33,8 +33,9 @@ from quorate.core.tables.errors import TableError
 from quorate.core.tables.limits import REQUEST_BYTES_MAX
 from quorate.core.users import User
 from quorate.data.rights import Need
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
 
@@ -47,15 +48,24 @@ _PROBLEMS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge",
 log = logging.getLogger("quorate.dynamodb")
 
 
+class _Caller(NamedTuple):
+    login: Login
+    signature: Signature
+    secret: str
+    """Empty if the cluster has no password."""
+
+
 class _ClientSession(Session):
-    call: http.Call
+    logins: Logins
+    login: Login
+    connection: HttpConnection
 
     def renew_rights(self) -> None:
-        self.account = self.call.server.logins.rights_of(self.call.login)
+        self.account = self.logins.rights_of(self.login)
 
     @property
     def connected(self) -> bool:
-        return self.call.connection.transport is not None
+        return self.connection.transport is not None
 
 
 class Endpoint:
@@ -84,50 +94,97 @@ class Endpoint:
         self._keeps_up = False
 
     async def answer(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> web.Response:
-        is_refused = True
+        server, headers, is_refused = self._server, request.headers, True
         try:
-            reply, is_refused = await self._reply(connection, request, request_id), False
-        except TableError as error:
-            reply = error_reply(error)
-        except Problem as problem:
-            reply = error_reply(
-                TableError(_PROBLEMS.get(problem.status, service.ACCESS_DENIED), problem.detail), problem.status
-            )
-        self._server.store.count("dynamodb_requests")
-        if reply.error:
-            self._server.store.count("dynamodb_refusals" if reply.status < 500 else "dynamodb_failures")
-        body = encode(reply.document)
-        headers = {"Content-Type": _CONTENT_TYPE, "x-amzn-RequestId": request_id, "x-amz-crc32": str(zlib.crc32(body))}
-        response = web.Response(status=reply.status, body=body, headers=headers)
+            caller = self._caller(connection, headers)
+            call = http.Call(server, connection, request, request_id, {}, Need.NOTHING, caller.login)
+            try:
+                body = await read_body(call, REQUEST_BYTES_MAX)
+                caller = caller._replace(login=call.login)
+                operation = self._admit(connection, caller, request.raw_path, headers, body, request_id)
+                reply: Reply = await http.answer_of(steps.run, operation)
+            finally:
+                server.release(call)
+            self._audit(connection, caller, headers["X-Amz-Target"], reply)
+            is_refused = False
+        except (TableError, Problem) as error:
+            reply = _refusal(error)
+        body = self._encoded(reply)
+        fields = {"Content-Type": _CONTENT_TYPE, "x-amzn-RequestId": request_id, "x-amz-crc32": str(zlib.crc32(body))}
+        response = web.Response(status=reply.status, body=body, headers=fields)
         if is_refused:
             response.force_close()  # The body may be unread.
         return response
 
-    async def _reply(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> Reply:
-        server, headers = self._server, request.headers
-        host, target = headers.get("Host", ""), headers["X-Amz-Target"]
+    def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None:
+        """The same as `answer`, for a request that has bypassed the HTTP library (`api.http.direct`)."""
+        server, target = self._server, headers["X-Amz-Target"]
+        request_id, began_ms = server.next_request_id(), server.clock.monotonic_ms()
+
+        def send(reply: Reply, is_refused: bool = False) -> None:
+            if not is_refused:
+                self._audit(connection, caller, target, reply)
+            if server.command_log.is_slow(duration_ms := server.clock.monotonic_ms() - began_ms):
+                server.log_slow("POST", target, connection.address, duration_ms)
+            encoded = self._encoded(reply)
+            fields = (
+                f"Content-Type: {_CONTENT_TYPE}\r\nx-amzn-RequestId: {request_id}\r\n"
+                f"Quorate-Request-Id: {request_id}\r\nx-amz-crc32: {zlib.crc32(encoded)}\r\n"
+            )
+            connection.send_directly(reply.status, fields, encoded, closes=is_refused)
+
+        try:
+            caller = self._caller(connection, headers)
+            operation = self._admit(connection, caller, "/", headers, body, request_id)
+        except (TableError, Problem) as error:
+            send(_refusal(error), is_refused=True)
+        else:
+            steps.run(operation, send)
+
+    def _caller(self, connection: HttpConnection, headers: MultiMapping[str]) -> _Caller:
+        """The checks before the body is read. Raises `TableError` or `Problem`."""
+        server, host = self._server, headers.get("Host", "")
         server.check_certificate(connection)
         server.guard.check_origin(headers.get("Origin"), host)
-        signature = signature_in(headers.get("Authorization", ""))
-        login, secret = server.logins.initial, ""
+        signature, login, secret = signature_in(headers.get("Authorization", "")), server.logins.initial, ""
         if login is None:
             login, secret = self._login(signature, connection)
         else:
             server.guard.check_host(host)
-        call = http.Call(server, connection, request, request_id, {}, Need.NOTHING, login)
+        return _Caller(login, signature, secret)
+
+    def _admit(
+        self,
+        connection: HttpConnection,
+        caller: _Caller,
+        path: str,
+        headers: MultiMapping[str],
+        body: bytes,
+        request_id: str,
+    ) -> Operation[Reply]:
+        """The work of a request. Raises `TableError` if its signature is wrong."""
+        server, (login, signature, secret) = self._server, caller
         try:
-            body = await read_body(call, REQUEST_BYTES_MAX)
             if secret:
-                self._verify(signature, secret, call, body)
-            server.welcome(connection, call.login)
-            session = _ClientSession(server.database, call.account)
-            session.call = call
-            run = partial(_guarded, Call(session, self._catalog, signature.region, host), target, body, request_id)
-            reply: Reply = await http.answer_of(steps.run, self._retries.once(call.account.name, headers, body, run))
-        finally:
-            server.release(call)
-        self._audit(call, target, reply)
-        return reply
+                verify(signature, secret, path, lambda name: headers.getall(name, ()), body, server.clock.wall_ms())
+        except TableError:
+            server.logins.audit.login(login.account.name, connection.address, "wrong signature")
+            raise
+        server.welcome(connection, login)
+        session = _ClientSession(server.database, login.account)
+        session.logins, session.login, session.connection = server.logins, login, connection
+
+        def run(attempt: Attempt | None) -> Operation[Reply]:
+            call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt)
+            return _guarded(call, headers["X-Amz-Target"], body, request_id)
+
+        return self._retries.once(login.account.name, headers, body, run)
+
+    def _encoded(self, reply: Reply) -> bytes:
+        self._server.store.count("dynamodb_requests")
+        if reply.error:
+            self._server.store.count("dynamodb_refusals" if reply.status < 500 else "dynamodb_failures")
+        return encode(reply.document)
 
     def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
         """Whose key the request names, and that key's secret."""
@@ -148,20 +205,18 @@ class Endpoint:
             )
         return login, secret
 
-    def _verify(self, signature: Signature, secret: str, call: http.Call, body: bytes) -> None:
-        headers, now_ms = call.request.headers, self._server.clock.wall_ms()
-        try:
-            verify(signature, secret, call.request.raw_path, lambda name: headers.getall(name, ()), body, now_ms)
-        except TableError:
-            self._server.logins.audit.login(call.account.name, call.connection.address, "wrong signature")
-            raise
-
-    def _audit(self, call: http.Call, target: str, reply: Reply) -> None:
-        operation, audit = service.OPERATIONS.get(target), self._server.logins.audit
+    def _audit(self, connection: HttpConnection, caller: _Caller, target: str, reply: Reply) -> None:
+        operation, audit, user = service.OPERATIONS.get(target), self._server.logins.audit, caller.login.account.name
         if reply.error == service.ACCESS_DENIED:
-            audit.denied(call.account.name, call.connection.address, f"{target} {reply.table}")
+            audit.denied(user, connection.address, f"{target} {reply.table}")
         elif operation is not None and operation.is_audited:
-            audit.action(call.account.name, call.connection.address, f"{target} {reply.table}", reply.error or "ok")
+            audit.action(user, connection.address, f"{target} {reply.table}", reply.error or "ok")
+
+
+def _refusal(error: TableError | Problem) -> Reply:
+    if isinstance(error, TableError):
+        return error_reply(error)
+    return error_reply(TableError(_PROBLEMS.get(error.status, service.ACCESS_DENIED), error.detail), error.status)
 
 
 async def _guarded(call: Call, target: str, body: bytes, request_id: str) -> Reply:

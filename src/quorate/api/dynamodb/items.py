@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.shapes import one_of, structure
+from quorate.api.dynamodb.shapes import one_of, structure, violations
 from quorate.core.tables.errors import TableError, invalid, invalid_parameter
 from quorate.core.tables.table import check_size
 from quorate.core.tables.values import Item, checked_item
-from quorate.data.tables import writes
+from quorate.data.tables import receipts, writes
 from quorate.data.tables.expressions.evaluation import project
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.expressions.updates import WRONG_TYPE
 from quorate.data.tables.storage import ITEMS, load
 from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
+
+_REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
 
 
 def projected(item: Item, clauses: Clauses) -> Item:
@@ -30,15 +32,33 @@ async def get_item(call: Call, request: Document) -> Document:
     table = await call.readable(request["TableName"])
     table.check_key(key)
     item = await load(call.session, table.key_of(key), ITEMS)
-    meter = Meter(request)
-    meter.read_item(table, item, request.get("ConsistentRead", False))
-    return meter.of_one() if item is None else {"Item": projected(item, clauses), **meter.of_one()}
+    reply = {} if item is None else {"Item": projected(item, clauses)}
+    if "ReturnConsumedCapacity" in request:
+        meter = Meter(request)
+        meter.read_item(table, item, request.get("ConsistentRead", False))
+        reply |= meter.of_one()
+    return reply
 
 
-async def checked_write(call: Call, kind: int, request: Document) -> Write:
+class Parsed(NamedTuple):
+    """A write, checked as far as that is possible without its table."""
+
+    kind: int
+    request: Document
+    item: Item
+    clauses: Clauses
+
+
+def parsed_write(kind: int, request: Document) -> Parsed:
     """Raises `TableError`."""
     item = checked_item(request["Item" if kind == PUT else "Key"])
     clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
+    return Parsed(kind, request, item, clauses)
+
+
+async def checked_write(call: Call, parsed: Parsed) -> Write:
+    """Raises `TableError`."""
+    kind, request, item, clauses = parsed
     if kind == PUT:
         check_size(item)
     table = await (call.readable if kind == CHECK else call.writable)(request["TableName"])
@@ -67,15 +87,28 @@ def _assigned(clauses: Clauses) -> Item:
 
 async def write_item(kind: int, call: Call, request: Document) -> Document:
     wanted = request.get("ReturnValues", "NONE")
-    if kind != UPDATE and wanted not in ("NONE", "ALL_OLD"):
-        raise invalid("ReturnValues can only be ALL_OLD or NONE")
-    write, meter = await checked_write(call, kind, request), Meter(request)
     try:
-        written = await writes.write_one(call.session, call.catalog, write, wanted != "NONE" or meter.is_wanted)
+        if kind != UPDATE and wanted not in ("NONE", "ALL_OLD"):
+            raise invalid("ReturnValues can only be ALL_OLD or NONE")
+        parsed = parsed_write(kind, request)
+    except TableError as error:
+        raise violations(str(error)) if error.kind == "ValidationException" else error from None
+    write, session, catalog = await checked_write(call, parsed), call.session, call.catalog
+    try:
+        if call.attempt is not None and receipts.are_needed(catalog.node, write):
+            return await receipts.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
+        needs_old = wanted != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
+        return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))
     except TableError as error:
         if "AttributeUpdates" in request and str(error) == WRONG_TYPE:
             raise invalid("Type mismatch for attribute to update") from None
         raise
+
+
+def _reply(request: Document, write: Write, written: Written) -> Document:
+    if _REPORTS.isdisjoint(request):
+        return {}
+    meter, wanted = Meter(request), request.get("ReturnValues", "NONE")
     meter.write(write.table, written)
     reply = meter.of_one()
     if attributes := _returned(wanted, write, written):

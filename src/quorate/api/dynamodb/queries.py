@@ -10,7 +10,7 @@ from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, NAME, POSITIVE, TABLE_NA
 from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
-from quorate.api.dynamodb.shapes import Shape, one_of, structure
+from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
 from quorate.core.store import OTHER_SEGMENT
 from quorate.core.tables import limits
 from quorate.core.tables.errors import TableError, invalid, invalid_parameter
@@ -30,10 +30,14 @@ _TURN_ITEMS: Final = 500
 
 
 async def query(call: Call, request: Document) -> Document:
+    if request.get("Limit", 1) < 1:
+        raise unquoted_violation("Limit", "have value greater than or equal to 1")
     if "KeyConditions" not in request and "KeyConditionExpression" not in request:
         raise invalid("Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.")
     clauses, start = clauses_of(request, "FilterExpression", "KeyConditionExpression"), _start_of(request)
     assert clauses.keys is not None, "one of the two parameters is there"
+    if problem := _bad_select(request, clauses):
+        raise violations(problem)
     table, index = await _target(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
@@ -67,6 +71,8 @@ def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
 async def scan(call: Call, request: Document) -> Document:
     clauses, start = clauses_of(request, "FilterExpression"), _start_of(request)
     segment, total = _segment_of(request)
+    if problem := _bad_select(request, clauses):
+        raise invalid(problem)
     table, index = await _target(call, request, clauses, start)
     try:
         return await _page(
@@ -96,13 +102,15 @@ def _start_of(request: Document) -> Item | None:
     try:
         return checked_item(request["ExclusiveStartKey"]) if "ExclusiveStartKey" in request else None
     except TableError as error:
-        raise TableError(error.kind, f"{_BAD_START}: {error}") from None
+        error.formerly(f"{_BAD_START}: {error.older_wording}")
+        raise
 
 
 async def _target(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
     """The table and the index that a request reads, if the request fits them."""
-    _check_select(request, clauses)
     table, index = await call.readable(request["TableName"]), None
+    if "IndexName" in request and table.index(request["IndexName"]) is None:
+        table = await call.catalog.describe(call.session, table.name)  # Another node may just have added the index.
     if "IndexName" in request and (index := table.index(request["IndexName"])) is None:
         raise invalid(f"The table does not have the specified index: {request['IndexName']}")
     if index is not None and not index.local:
@@ -117,19 +125,19 @@ async def _target(call: Call, request: Document, clauses: Clauses, start: Item |
     return table, index
 
 
-def _check_select(request: Document, clauses: Clauses) -> None:
+def _bad_select(request: Document, clauses: Clauses) -> str:
+    """What is wrong with `Select`, if anything."""
     select = request.get("Select")
     if select == "SPECIFIC_ATTRIBUTES" and not clauses.projection:
-        raise invalid(
-            "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
-        )
+        return "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
     if clauses.projection and select not in (None, "SPECIFIC_ATTRIBUTES"):
         parameter = "AttributesToGet" if "AttributesToGet" in request else "ProjectionExpression"
-        raise invalid(
+        return (
             f"Cannot specify the {parameter} when choosing to get {'only the Count' if select == 'COUNT' else select}"
         )
     if select == "ALL_PROJECTED_ATTRIBUTES" and "IndexName" not in request:
-        raise invalid("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
+        return "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName"
+    return ""
 
 
 def _check_global(request: Document, clauses: Clauses, table: Table, index: Index) -> None:
@@ -184,7 +192,6 @@ _READ: Final = {
     "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
     **PROJECTION,
     **PLACEHOLDERS,
-    "Limit": POSITIVE,
     "ConsistentRead": FLAG,
     "ExclusiveStartKey": ATTRIBUTES,
     "FilterExpression": TEXT,
@@ -196,12 +203,14 @@ _QUERY: Final = structure(
     KeyConditions=legacy.CONDITIONS,
     KeyConditionExpression=TEXT,
     ScanIndexForward=FLAG,
+    Limit=Shape(int),
 )
 _SCAN: Final = structure(
     "TableName",
     **_READ,
     ScanFilter=legacy.CONDITIONS,
+    Limit=POSITIVE,
     TotalSegments=Shape(int, 1, _SEGMENTS_MAX),
     Segment=Shape(int, 0, _SEGMENTS_MAX - 1),
 )
-OPERATIONS: Final = {"Query": Operation(query, _QUERY), "Scan": Operation(scan, _SCAN)}
+OPERATIONS: Final = {"Query": Operation(query, _QUERY), "Scan": Operation(scan, _SCAN, has_older_wording=True)}

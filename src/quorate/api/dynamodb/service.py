@@ -87,9 +87,10 @@ async def _respond(call: Call, target: str, body: bytes) -> Reply:
     try:
         operation = _operation(target)
         request = checked_request(operation.shape, _decoded(target, body))
-        reply = Reply(200, await operation.run(call, request))
+        return Reply(200, await operation.run(call, request), "", request.get("TableName", ""))
     except TableError as error:
-        reply = error_reply(error)
+        is_older = target in OPERATIONS and OPERATIONS[target].has_older_wording
+        reply = error_reply(TableError(error.kind, error.older_wording, **error.fields) if is_older else error)
     except Forbidden as error:
         reply = error_reply(TableError(ACCESS_DENIED, str(error)))
     return Reply(reply.status, reply.document, reply.error, request.get("TableName", ""))
@@ -98,8 +99,8 @@ async def _respond(call: Call, target: str, body: bytes) -> Reply:
 def _operation(target: str) -> Operation:
     operation = OPERATIONS.get(target)
     if operation is None:
-        what = "PartiQL" if target.endswith(_PARTIQL) else f"the operation {target[:128]}"
-        raise TableError("UnknownOperationException", f"Quorate does not support {what}")
+        what = "PartiQL" if target.endswith(_PARTIQL) else f"The operation {target[:128]}"
+        raise TableError("UnknownOperationException", f"{what} is not supported by Quorate")
     return operation
 
 

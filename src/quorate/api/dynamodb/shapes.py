@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from quorate.core.tables.errors import invalid
+from quorate.core.tables.errors import TableError, invalid
 from quorate.core.tables.values import malformed
 
 _ERRORS_MAX: Final = 10
 _SHOWN_MAX: Final = 2_048
+_SHOWN_ELEMENTS_MAX: Final = 9
 _NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
 
@@ -33,10 +36,16 @@ class Shape(msgspec.Struct, frozen=True):
     required: tuple[str, ...] = ()
     element: Shape | None = None
     """Of a list or map. None: the operation checks the elements."""
+    name: str = ""
+    """Of a structure, as errors quote it."""
 
 
 def structure(*required: str, **members: Shape) -> Shape:
     return Shape(dict, members=members, required=required)
+
+
+def named(name: str, shape: Shape) -> Shape:
+    return replace(shape, name=name)
 
 
 def one_of(*choices: str) -> Shape:
@@ -55,22 +64,50 @@ def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
     """The request without null and unknown members, and with names in place of table ARNs. Raises `TableError`."""
     errors: list[str] = []
     request: dict[str, Any] = _checked(shape, given, "", errors)
+    if errors and given.get("TableName") == "" and None not in request.values():
+        raise violations(next((error for error in errors if " at 'tableName' " in error), errors[0]))
     if errors:
         raise violations(*errors[:_ERRORS_MAX])
     return request
 
 
-def violations(*errors: str) -> Exception:
+def violations(*errors: str) -> TableError:
     return invalid(f"{len(errors)} validation error{'s' * (len(errors) > 1)} detected: {'; '.join(errors)}")
 
 
 def violation(value: Any, place: str, rule: str) -> str:
-    quoted = "null" if value is None else f"'{shown(value)}'"
+    quoted = "null" if value is None else f"'{value if isinstance(value, str) else shown(value)}'"
     return f"Value {quoted} at '{place}' failed to satisfy constraint: Member must {rule}"
 
 
-def shown(value: Any) -> str:
+def unquoted_violation(place: str, rule: str) -> TableError:
+    """The form of DynamoDB's newer checks."""
+    return violations(f"Value at '{place}' failed to satisfy constraint: Member must {rule}")
+
+
+def shown(value: Any, shape: Shape | None = None) -> str:
+    """The beginning of an unchecked value: as Java prints it where the shape is known, and otherwise as JSON."""
+    if shape is not None:
+        if shape.members is not None and isinstance(value, dict):
+            members = [f"{_lowered(name)}={shown(value.get(name), one)}" for name, one in shape.members.items()]
+            return f"{shape.name}({', '.join(members)})"
+        if shape.kind is list and isinstance(value, list):
+            return f"[{_joined([shown(one, shape.element) for one in value[:_SHOWN_ELEMENTS_MAX]])}]"
+        if shape.kind is dict and isinstance(value, dict):
+            first = islice(value.items(), _SHOWN_ELEMENTS_MAX)
+            return f"{{{_joined([f'{key}={shown(one, shape.element)}' for key, one in first])}}}"
     return (value if isinstance(value, str) else msgspec.json.encode(value).decode())[:_SHOWN_MAX]
+
+
+def _joined(elements: list[str]) -> str:
+    if len(elements) == _SHOWN_ELEMENTS_MAX:
+        elements[-1] = "..."
+    text = ", ".join(elements)
+    return text if len(text) <= _SHOWN_MAX else f"{text[: _SHOWN_MAX // 2]} ... {text[-_SHOWN_MAX // 4 :]}"
+
+
+def _lowered(name: str) -> str:
+    return name[0].lower() + name[1:]
 
 
 def _checked(shape: Shape, value: Any, place: str, errors: list[str]) -> Any:
@@ -86,7 +123,8 @@ def _checked(shape: Shape, value: Any, place: str, errors: list[str]) -> Any:
     if shape.may_be_arn and (arn := TABLE_ARN.fullmatch(value)):
         value = arn[1]
     if len(errors) < _ERRORS_MAX:
-        errors += [violation(value, place, rule) for rule in _broken_rules(shape, value)]
+        for rule in _broken_rules(shape, value):
+            errors.append(violation(shown(value, shape), place, rule))
     element = shape.element
     if element is None or len(errors) >= _ERRORS_MAX:
         return value
@@ -100,8 +138,18 @@ def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: l
     for name, member in (shape.members or {}).items():
         value = given.get(name)
         if value is not None or name in shape.required:
-            found[name] = _checked(member, value, prefix + name[0].lower() + name[1:], errors)
+            is_fine = type(value) is member.kind and _is_plainly_fine(member, value)
+            found[name] = value if is_fine else _checked(member, value, prefix + _lowered(name), errors)
     return found
+
+
+def _is_plainly_fine(shape: Shape, value: Any) -> bool:
+    """A short cut for the members of most requests. False: it needs the whole check."""
+    if shape.is_name:
+        return (shape.low or 0) <= len(value) <= (shape.high or 0) and _NAME.fullmatch(value) is not None
+    if shape.choices:
+        return value in shape.choices
+    return shape.members is None and shape.element is None and shape.low is None and shape.high is None
 
 
 def _broken_rules(shape: Shape, value: Any) -> list[str]:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
-from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, one_of, structure
+from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, structure
 from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, not_found, unsupported
+from quorate.core.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.core.tables.table import Table
 
 _LISTED_MAX: Final = 100
@@ -22,7 +22,9 @@ _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
 
 
 async def create_table(call: Call, request: Document) -> Document:
-    table = definitions.new_table(request, str(uuid.uuid4()), call.session.now_ms())
+    # The node's random numbers are seeded in the simulator.
+    drawn = b"".join([int(call.session.database.random() * 2**32).to_bytes(4, "big") for _ in range(4)])
+    table = definitions.new_table(request, str(uuid.UUID(bytes=drawn, version=4)), call.session.now_ms())
     await call.catalog.create(call.session, table)
     return {"TableDescription": describe(call, table, "CREATING")}
 
@@ -75,6 +77,8 @@ async def list_tables(call: Call, request: Document) -> Document:
 async def _tagged(call: Call, request: Document) -> Table:
     arn = request["ResourceArn"]
     match = TABLE_ARN.fullmatch(arn)
+    if not arn.startswith("arn:"):
+        raise invalid_parameter(f"ARNs must start with 'arn:': {arn}")
     if match is None:
         raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
     table = await call.catalog.find(call.session, match[1])
@@ -134,7 +138,7 @@ async def continuous_backups(call: Call, request: Document) -> Document:
     if await call.catalog.find(call.session, request["TableName"]) is None:
         raise TableError("TableNotFoundException", f"Table not found: {request['TableName']}")
     if request.get("PointInTimeRecoverySpecification", {}).get("PointInTimeRecoveryEnabled"):
-        raise unsupported("point-in-time recovery. Use `quorate backup`")
+        raise unsupported("Point-in-time recovery", "Use `quorate backup`")
     recovery = {"PointInTimeRecoveryDescription": {"PointInTimeRecoveryStatus": "DISABLED"}}
     return {"ContinuousBackupsDescription": {"ContinuousBackupsStatus": "ENABLED", **recovery}}
 
@@ -178,7 +182,9 @@ def _nothing_listed(member: str) -> Operation:
 
 _ATTRIBUTE: Final = Shape(str, 1, 255)
 _NUMBER: Final = Shape(int, high=2**63 - 1)
-_KEY_ELEMENT: Final = structure("AttributeName", "KeyType", AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE"))
+_KEY_ELEMENT: Final = named(
+    "KeySchemaElement", structure("AttributeName", "KeyType", AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE"))
+)
 _THROUGHPUTS: Final = {
     "ProvisionedThroughput": structure(
         "WriteCapacityUnits", "ReadCapacityUnits", WriteCapacityUnits=POSITIVE, ReadCapacityUnits=POSITIVE
@@ -221,8 +227,8 @@ _CREATE: Final = structure(
     "KeySchema",
     **_DEFINITION,
     KeySchema=list_of(_KEY_ELEMENT, 1, 2),
-    LocalSecondaryIndexes=list_of(_LOCAL_INDEX),
     GlobalSecondaryIndexes=list_of(_GLOBAL_INDEX),
+    LocalSecondaryIndexes=list_of(_LOCAL_INDEX),
     Tags=_TAGS,
 )
 _UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))

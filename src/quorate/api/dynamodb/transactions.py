@@ -11,9 +11,9 @@ import msgspec
 from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import NAMES, clauses_of
-from quorate.api.dynamodb.items import CONDITION, checked_write, projected
+from quorate.api.dynamodb.items import CONDITION, Parsed, checked_write, parsed_write, projected
 from quorate.api.dynamodb.shapes import Shape, list_of, structure
-from quorate.core.tables import limits
+from quorate.core.tables import TOKEN_BUCKET, limits
 from quorate.core.tables.errors import Mismatch, TableError, invalid
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item, checked_item, item_size, value_size
@@ -35,11 +35,15 @@ _TOO_LARGE: Final = "Transaction request cannot be larger than 4 MB"
 
 
 async def transact_write_items(call: Call, request: Document) -> Document:
-    checked = _without_mismatches([await _checked_entry(call, entry) for entry in request["TransactItems"]])
+    parsed = [await _parsed_entry(call, entry) for entry in request["TransactItems"]]
+    checked = _without_mismatches([await _checked_entry(call, entry) for entry in parsed])
     _check_distinct([write.key for write in checked])
-    if sum(map(_size_of, checked)) > limits.TRANSACTION_BYTES_MAX:
-        raise invalid(_TOO_LARGE)
-    results = await writes.write_all(call.session, call.catalog, checked, _token_of(call, request))
+    if (size := sum(map(_size_of, checked))) > limits.TRANSACTION_BYTES_MAX:
+        raise invalid(f"Transaction payload size cannot exceed 4MB. Payload Size: {size}")
+    token = _token_of(call, request)
+    if token is not None:
+        await call.catalog.prepare_bucket(call.session, TOKEN_BUCKET)
+    results = await writes.write_all(call.session, call.catalog, checked, token)
     meter = Meter(request, "Read" if results is None else "Write")
     for at, write in enumerate(checked):
         if results is not None:
@@ -51,13 +55,18 @@ async def transact_write_items(call: Call, request: Document) -> Document:
     return meter.of_all() | ({"ItemCollectionMetrics": metrics} if metrics else {})
 
 
-async def _checked_entry(call: Call, entry: Document) -> Write | Mismatch:
+async def _parsed_entry(call: Call, entry: Document) -> Parsed:
     if len(entry) != 1:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
     await call.session.pause()  # Checking a large item takes a while.
     ((member, request),) = entry.items()
+    return parsed_write(_KINDS[member], request)
+
+
+async def _checked_entry(call: Call, parsed: Parsed) -> Write | Mismatch:
+    await call.session.pause()
     try:
-        return await checked_write(call, _KINDS[member], request)
+        return await checked_write(call, parsed)
     except Mismatch as error:
         return error
 
@@ -77,7 +86,8 @@ def _token_of(call: Call, request: Document) -> Token | None:
 def _without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
     valid = [result for result in results if not isinstance(result, Mismatch)]
     if len(valid) < len(results):
-        raise Cancelled([result if isinstance(result, Mismatch) else None for result in results])
+        first = next(result for result in results if isinstance(result, Mismatch))  # DynamoDB checks no further.
+        raise Cancelled([first if result is first else None for result in results])
     return valid
 
 
@@ -129,6 +139,7 @@ OPERATIONS: Final = {
             **CAPACITY,
             **METRICS,
         ),
+        has_older_wording=True,
     ),
     "TransactGetItems": Operation(
         transact_get_items,
@@ -137,5 +148,6 @@ OPERATIONS: Final = {
             TransactItems=list_of(structure("Get", Get=_GET), 1, limits.TRANSACTION_ITEMS_MAX),
             **CAPACITY,
         ),
+        has_older_wording=True,
     ),
 }

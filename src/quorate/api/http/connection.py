@@ -10,6 +10,8 @@ The library parses and answers one request after the other. What it does not bou
 As on the client port no connection has a timer; the server looks at all of them now and then (`overdue`). A client that
 is too slow is cut off without an answer: it would not be reading one.
 
+The usual requests of DynamoDB's clients bypass the library (`direct`).
+
 `_waiter` and `_messages` are the library's own. That a connection is between two requests (it waits, and nothing is
 queued) cannot be learned otherwise; a test holds us to what they mean.
 """
@@ -23,6 +25,7 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from quorate.api.http import direct
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login
 from quorate.core import limits
@@ -41,11 +44,15 @@ class HttpConnection(web.RequestHandler):
     __slots__ = (
         "_body_since_ms",
         "_connected_ms",
+        "_direct_head",
         "_head_since_ms",
         "_head_tail",
+        "_is_answering",
+        "_is_closing",
         "_progress_bytes",
         "_received_ms",
         "_server",
+        "_untaken",
         "_writing_since_ms",
         "address",
         "head_bytes",
@@ -66,6 +73,11 @@ class HttpConnection(web.RequestHandler):
         self._body_since_ms: float | None = None
         self._writing_since_ms: float | None = None
         self._progress_bytes = 0
+        self._untaken: bytes | None = b""
+        """What has arrived, and belongs to no `direct` request yet. None: the library has the connection."""
+        self._direct_head: direct.Head | None = None
+        """Of the request in `_untaken`, while its body is arriving."""
+        self._is_answering = self._is_closing = False
 
     # From the loop.
 
@@ -85,6 +97,49 @@ class HttpConnection(web.RequestHandler):
     def data_received(self, data: bytes) -> None:
         self._received_ms = self._server.now_ms
         self._progress_bytes += len(data)
+        if self._untaken is None:
+            self._pass_on(data)
+            return
+        self._untaken += data
+        if not self._is_answering:
+            self._take(self._untaken)
+        elif self.transport is not None:
+            self.transport.pause_reading()
+
+    def _take(self, data: bytes) -> None:
+        """Answer the request in `data` directly, or wait for its body, or hand the connection to the library."""
+        head = self._direct_head or direct.head_of(data)
+        endpoint = head and self._server.dynamodb()
+        if head is None or endpoint is None or len(data) > head.total_size or self._writing_since_ms is not None:
+            self._untaken = self._direct_head = self._body_since_ms = None
+            self._pass_on(data)
+        elif len(data) < head.total_size:
+            if self._direct_head is None:
+                self._direct_head, self._body_since_ms, self._progress_bytes = head, self._received_ms, 0
+        else:
+            self._untaken, self._direct_head, self._body_since_ms, self._is_answering = b"", None, None, True
+            endpoint.answer_directly(self, head.headers, data[head.size :])
+
+    def send_directly(self, status: int, fields: str, body: bytes, closes: bool) -> None:
+        """End the request that `answer_directly` was given."""
+        transport, server = self.transport, self._server
+        if transport is None:
+            return
+        closes = closes or self._is_closing or server.closing
+        transport.write(direct.response(status, fields, body, server.clock.wall_ms(), closes))
+        self._is_answering = False
+        if closes:
+            self.force_close()
+        elif self._untaken:  # The client does not wait for replies.
+            data, self._untaken = self._untaken, None
+            transport.resume_reading()
+            self._pass_on(data)
+
+    def close(self) -> None:
+        self._is_closing = True
+        super().close()
+
+    def _pass_on(self, data: bytes) -> None:
         if not self.between_requests():
             super().data_received(data)
             return
@@ -142,7 +197,7 @@ class HttpConnection(web.RequestHandler):
 
     def between_requests(self) -> bool:
         """Does this connection wait for a request, or for the rest of one's head?"""
-        return self._waiter is not None and not self._messages
+        return self._waiter is not None and not (self._messages or self._is_answering or self._direct_head)
 
     @property
     def encrypted(self) -> bool:

@@ -212,6 +212,14 @@ class HttpListener(web.Server):
         call.login = login
         self._check_right(call)
 
+    def dynamodb(self) -> Endpoint | None:
+        """None while the node is joining."""
+        return self._dynamodb or (self._load_dynamodb() if self._serves_data else None)
+
+    def log_slow(self, method: str, target: str, address: str, duration_ms: float) -> None:
+        arguments, log = [part.encode(errors="backslashreplace") for part in ("HTTP", method, target)], self.command_log
+        log.add(log.usage("http", False), arguments, duration_ms, self.clock.wall_ms(), address, b"")
+
     def next_request_id(self) -> str:
         """Unique in the life of this process, and among the lives of all nodes as far as 32 bits go."""
         self._requests += 1
@@ -250,10 +258,8 @@ class HttpListener(web.Server):
         """Requests for keys are logged without their bodies."""
         target = request.headers.get("X-Amz-Target") or request.raw_path
         if _LOGGED_IF_SLOW.match(f"{request.method} {target}") or "X-Amz-Target" in request.headers:
-            arguments = [part.encode(errors="backslashreplace") for part in ("HTTP", request.method, target)]
             address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
-            log = self.command_log
-            log.add(log.usage("http", False), arguments, duration_ms, self.clock.wall_ms(), address, b"")
+            self.log_slow(request.method, target, address, duration_ms)
 
     def _id_of(self, request: web.BaseRequest) -> str:
         """The id that the client gave the request, if it is one, so that its logs and these can be told together."""
@@ -278,8 +284,8 @@ class HttpListener(web.Server):
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         headers = request.headers
-        if request.method == "POST" and "X-Amz-Target" in headers and self._serves_data:
-            return await (self._dynamodb or self._load_dynamodb()).answer(connection, request, request_id)
+        if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
+            return await endpoint.answer(connection, request, request_id)
         # As it was sent: the library's own idea of a path is decoded.
         path, _, query = request.raw_path.partition("?")
         compiled, segments, login = await self._find(connection, request, path)

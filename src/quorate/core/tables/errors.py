@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from quorate.core.errors import CallerError
 
@@ -16,6 +16,12 @@ class TableError(CallerError):
         super().__init__(message)
         self.kind = kind
         self.fields = fields
+        self.older_wording = message
+        """DynamoDB has two checkers of values. Scans, batched writes and transactions use the older one."""
+
+    def formerly(self, wording: str) -> Self:
+        self.older_wording = wording
+        return self
 
 
 class Mismatch(TableError):
@@ -37,5 +43,5 @@ def not_found(detail: str = "") -> TableError:
     return TableError("ResourceNotFoundException", "Requested resource not found" + (detail and f": {detail}"))
 
 
-def unsupported(what: str) -> TableError:
-    return invalid(f"Quorate does not support {what}")
+def unsupported(what: str, advice: str = "") -> TableError:
+    return invalid(f"{what} is not supported by Quorate{advice and f'. {advice}'}")

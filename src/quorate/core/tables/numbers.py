@@ -10,7 +10,9 @@ from quorate.core.item_keys import EXPONENT_MAX, EXPONENT_MIN
 from quorate.core.tables.errors import invalid
 from quorate.core.tables.limits import DIGITS_MAX
 
-_NUMBER: Final = re.compile(r"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?)0*?([0-9]{1,10}))?")
+_NUMBER: Final = re.compile(r"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?)0*?([0-9]{1,18}))?")
+_NOT_NUMERIC: Final = "The parameter cannot be converted to a numeric value"
+_OVERFLOW: Final = "Number overflow. Attempting to store a number with magnitude larger than supported range"
 _PLAIN_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,37}")
 _EXACT: Final = Context(prec=EXPONENT_MAX - EXPONENT_MIN + 2 * DIGITS_MAX)
 """Holds the sum of any two numbers."""
@@ -22,7 +24,8 @@ def canonical(text: str) -> str:
         return text
     match = _NUMBER.fullmatch(text)
     if match is None or not (match[2] or match[3]):
-        raise invalid("The parameter cannot be converted to a numeric value" + (text and f": {text[:256]}"))
+        error = invalid(f"{_NOT_NUMERIC}: {text[:256]}")
+        raise error if text else error.formerly(_NOT_NUMERIC)
     sign, whole, fraction, exponent_sign, exponent_digits = match.groups("")
     significant = (whole + fraction).lstrip("0")
     digits = significant.rstrip("0")
@@ -30,7 +33,7 @@ def canonical(text: str) -> str:
         return "0"
     leading = int(exponent_sign + (exponent_digits or "0")) - len(fraction) + len(significant) - 1
     if leading > EXPONENT_MAX:
-        raise invalid("Number overflow. Attempting to store a number with magnitude larger than supported range")
+        raise invalid(_OVERFLOW)
     if leading < EXPONENT_MIN:
         raise invalid("Number underflow. Attempting to store a number with magnitude smaller than supported range")
     if len(digits) > DIGITS_MAX:
@@ -40,11 +43,17 @@ def canonical(text: str) -> str:
 
 def add(one: str, other: str) -> str:
     """Raises `TableError` if the exact sum is no valid number."""
-    return canonical(str(_EXACT.add(Decimal(one), Decimal(other))))
+    return _result(_EXACT.add(Decimal(one), Decimal(other)))
 
 
 def subtract(one: str, other: str) -> str:
-    return canonical(str(_EXACT.subtract(Decimal(one), Decimal(other))))
+    return _result(_EXACT.subtract(Decimal(one), Decimal(other)))
+
+
+def _result(exact: Decimal) -> str:
+    if len(_EXACT.normalize(exact).as_tuple().digits) > DIGITS_MAX:
+        raise invalid(_OVERFLOW)  # DynamoDB's message, although the magnitude may be fine.
+    return canonical(str(exact))
 
 
 def size_of_number(text: str) -> int:

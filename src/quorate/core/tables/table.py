@@ -2,6 +2,7 @@
 
     table                                   the description, as JSON
     i<schema>{<tag>}<length><pk>/<sk>       an item, as DynamoDB's JSON
+    r<schema>{<tag>}<length><pk>/<sk>       receipts of an item's updates (`data.tables.receipts`)
     s<stream>.<shard>[.<page>]              records of a stream (`data.tables.streams`)
 
 The tag is a hash of the partition key, so its items are in one partition, in the order of their sort keys. `<schema>`
@@ -30,6 +31,8 @@ SORT_MARK: Final = b"/"
 KEY_MISMATCH: Final = "The provided key element does not match the schema"
 _NOT_VALID: Final = "One or more parameter values are not valid. "
 _NAME_HASH_LENGTH: Final = 20
+_SHORT_KEY: Final = limits.SORT_KEY_BYTES_MAX // 4
+"""A text of this length fits any key, whatever its characters."""
 
 
 def bucket_of(name: str) -> bytes:
@@ -105,6 +108,10 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
         return bucket_of(self.name)
 
     @cached_property
+    def key_schema(self) -> tuple[Attribute, ...]:
+        return self.schema.attributes
+
+    @cached_property
     def item_prefix(self) -> bytes:
         return b"i" + xxh3_64_hexdigest(msgspec.json.encode(self.schema.attributes))[:4].encode()
 
@@ -123,8 +130,11 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     def key_of(self, item: Item) -> KeyName:
         """Where a checked item or key is stored."""
-        partition_key, *sort_key = [ordered(kind, item[name][kind]) for name, kind in self.schema.attributes]
-        return self.bucket, self.collection_prefix(partition_key) + SORT_MARK + b"".join(sort_key)
+        name, kind = self.key_schema[0]
+        key = self.collection_prefix(ordered(kind, item[name][kind])) + SORT_MARK
+        for name, kind in self.schema.sort:
+            key += ordered(kind, item[name][kind])
+        return self.bucket, key
 
     def key_attributes(self, item: Item, index: Index | None = None) -> Item:
         attributes = self.schema.attributes + (index.schema.attributes if index else ())
@@ -132,7 +142,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     def entry(self, item: Item | None, index: Index) -> Item | None:
         """What an index holds of an item. None: the item is not in it."""
-        if item is None or not all(item.get(name, {}).get(kind) for name, kind in index.schema.attributes):
+        if item is None or not all(_fits(item, one, index.schema) for one in index.schema.attributes):
             return None
         if index.projection == "ALL":
             return item
@@ -141,13 +151,13 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     # Each check raises `TableError`.
 
     def check_key(self, key: Item) -> None:
-        attributes = self.schema.attributes
-        if len(key) != len(attributes) or any(kind not in key.get(name, ()) for name, kind in attributes):
-            raise Mismatch(KEY_MISMATCH)
+        for name, kind in self.key_schema:
+            if kind not in key.get(name, ()) or len(key) != len(self.key_schema):
+                raise Mismatch(KEY_MISMATCH)
         self._check_key_values(key)
 
     def check_item(self, item: Item) -> None:
-        for name, kind in self.schema.attributes:
+        for name, kind in self.key_schema:
             if name not in item:
                 raise Mismatch(f"{INVALID_PARAMETER}Missing the key {name} in the item")
             if kind not in item[name]:
@@ -163,8 +173,19 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
                     _check_index_key(index, attribute, item[attribute.name], by_update)
 
     def _check_key_values(self, item: Item) -> None:
-        for attribute in self.schema.attributes:
-            check_key_value(attribute, item[attribute.name], attribute in self.schema.partition)
+        for attribute in self.key_schema:
+            value = item[attribute.name]
+            if not 0 < len(value[attribute.kind]) <= _SHORT_KEY:
+                check_key_value(attribute, value, attribute in self.schema.partition)
+
+
+def _fits(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
+    """An item that is older than an index may hold a value that is no valid key."""
+    text = item.get(attribute.name, {}).get(attribute.kind, "")
+    if len(text) <= _SHORT_KEY:
+        return bool(text)
+    most = limits.PARTITION_KEY_BYTES_MAX if attribute in schema.partition else limits.SORT_KEY_BYTES_MAX
+    return value_size(item[attribute.name]) <= most
 
 
 def check_size(item: Item) -> None:

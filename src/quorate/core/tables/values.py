@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from quorate.core.item_keys import ordered
-from quorate.core.tables.errors import TableError, invalid, invalid_parameter
+from quorate.core.tables.errors import INVALID_PARAMETER, TableError, invalid, invalid_parameter
 from quorate.core.tables.limits import ATTRIBUTE_NAME_BYTES_MAX, NESTING_MAX
 from quorate.core.tables.numbers import canonical, size_of_number
 
@@ -34,6 +34,8 @@ _EMPTY_SETS: Final = {
     "NS": "An number set  may not be empty",
     "BS": "Binary sets should not be empty",
 }
+_SHORT_NAME: Final = ATTRIBUTE_NAME_BYTES_MAX // 4
+"""A name of this length fits, whatever its characters."""
 _ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
 SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
 
@@ -60,15 +62,19 @@ def check_name(name: str) -> None:
     """Raises `TableError`."""
     if not name:
         raise invalid_parameter("Empty attribute name")
-    if 4 * len(name) > ATTRIBUTE_NAME_BYTES_MAX and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
+    if len(name) > _SHORT_NAME and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
         raise invalid_parameter(f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes")
 
 
 def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
     """The canonical form of an item or map from a request. Raises `TableError`."""
-    for name in given:
-        check_name(name)
-    return {name: checked(value, depth) for name, value in given.items()}
+    item = {}
+    for name, value in given.items():
+        if not 0 < len(name) <= _SHORT_NAME:
+            check_name(name)
+        is_string = type(value) is dict and len(value) == 1 and type(value.get("S")) is str
+        item[name] = value if is_string and depth <= NESTING_MAX else checked(value, depth)
+    return item
 
 
 def checked(given: Any, depth: int = 1) -> Value:
@@ -90,7 +96,11 @@ def checked(given: Any, depth: int = 1) -> Value:
 
 
 def _only_member(given: Any) -> tuple[str, Any]:
-    if given is not None and type(given) is not dict:
+    if type(given) is dict and len(given) == 1:
+        ((kind, content),) = given.items()
+        if type(content) is _JSON_TYPES.get(kind):
+            return kind, content
+    elif given is not None and type(given) is not dict:
         raise malformed(given, dict)
     members = [member for member in (given or {}).items() if member[0] in _JSON_TYPES and member[1] is not None]
     if not members:
@@ -124,12 +134,25 @@ def _checked_set(kind: str, given: list[Any]) -> Value:
         if type(member) is not str:
             raise malformed(member, str)
     value = set_of(kind, [_scalar(kind[0], member) for member in given])
-    if len(value[kind]) == len(given):
-        return value
+    if len(value[kind]) < len(given):
+        raise _duplicates(kind, given)
+    return value
+
+
+def _duplicates(kind: str, given: list[str]) -> TableError:
     if kind == "NS":
-        raise invalid("Input collection contains duplicates")
-    of_type = "of type BS" if kind == "BS" else ""
-    raise invalid_parameter(f"Input collection [{', '.join(given)[:1024]}]{of_type} contains duplicates.")
+        message = "Input collection contains duplicates"
+        return invalid_parameter(f"{message}.").formerly(message)
+    distinct: dict[str, None] = {}
+    for member in given:
+        if member in distinct:
+            break
+        distinct[member] = None
+    # The members before the first repeat are shown in their order as a set.
+    members = [f'"{member}"' for member in set_of(kind, distinct)[kind] + given[len(distinct) :]]
+    of_type, separator = ("of type BS", ",") if kind == "BS" else ("", ", ")
+    message = f"{INVALID_PARAMETER}Input collection [%s]{of_type} contains duplicates."
+    return invalid(message % separator.join(members)[:1024]).formerly(message % ", ".join(given)[:1024])
 
 
 def set_of(kind: str, members: Iterable[str]) -> Value:
@@ -153,7 +176,11 @@ def text_size(text: str) -> int:
 
 def item_size(item: Item | None) -> int:
     """The size in bytes by which DynamoDB limits and bills."""
-    return sum([text_size(name) + value_size(value) for name, value in item.items()]) if item else 0
+    size = 0
+    for name, value in item.items() if item else ():
+        text = value.get("S")
+        size += text_size(name) + value_size(value) if text is None else text_size(name + text)
+    return size
 
 
 def value_size(value: Value) -> int:

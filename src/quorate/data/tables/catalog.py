@@ -1,8 +1,9 @@
 """Creates, finds, changes and deletes tables.
 
 Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one bucket generation.
-Deleting a table ends the generation, and no node caches that a table is absent. So creating and deleting hold at
-every node when they return.
+Deleting a table ends the generation, and no node caches that a table is absent. A majority has the ring with a table's
+bucket before the table exists, and a node asks a majority before it reports that there is no such bucket. So creating
+and deleting hold at every node when they return.
 """
 
 from __future__ import annotations
@@ -30,7 +31,6 @@ _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20
 _BUCKET_PAUSE_MS: Final = 200
-_CUT_OFF: Final = Failure("unavailable", "this node cannot reach a majority of the members")
 
 
 class _Lease(NamedTuple):
@@ -89,9 +89,9 @@ class Catalog:
         require(session.account, Need.READ, bucket)
         if not self.node.serves:
             raise Failed(NOT_SERVING)
-        if not self.node.bucket_properties(bucket).serialised:
-            if self._is_cut_off():
-                raise Failed(_CUT_OFF)
+        if not self._may_hold_table(bucket) and session.workspace is None:
+            await self._confirm_ring()
+        if not self._may_hold_table(bucket):
             return None
         table = await load(session, (bucket, DESCRIPTION_KEY), _TABLES)
         if table is None or table.bucket == bucket:
@@ -99,10 +99,13 @@ class Catalog:
         # The bucket was imported or restored under another name.
         return replace(table, name=bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
 
-    def _is_cut_off(self) -> bool:
-        """True if the unreachable members are a majority. They may have created tables that this node's ring lacks."""
-        members = self.node.ring().members
-        return 2 * sum([self.node.reachable(member.number) for member in members]) < len(members)
+    def _may_hold_table(self, bucket: bytes) -> bool:
+        return self.node.bucket_properties(bucket).serialised
+
+    async def _confirm_ring(self) -> None:
+        failure = await steps.Wait[Failure | None](self.node.confirm_ring)
+        if failure is not None:
+            raise Failed(failure)
 
     def buckets(self) -> list[bytes]:
         """Those that may hold a table."""
@@ -113,9 +116,8 @@ class Catalog:
 
     async def all(self, session: Session) -> list[Table]:
         """The tables that the user may read, by name."""
-        if self._is_cut_off():
-            raise Failed(_CUT_OFF)
-        buckets = [bucket for bucket in self.buckets() if session.account.reads(bucket)]
+        await self._confirm_ring()
+        buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
         tables = await for_each(session, buckets, lambda bucket: self.read(session, bucket))
         return sorted([table for table in tables if table is not None], key=lambda table: table.name)
 
@@ -125,6 +127,7 @@ class Catalog:
             raise invalid("Tables need feature level 2. Upgrade all nodes, and run `quorate level raise`")
         await self.prepare_bucket(session, TOKEN_BUCKET)
         await self.prepare_bucket(session, table.bucket)
+        await self._confirm_ring()
 
         async def body(inside: Session) -> None:
             if await self.read(inside, table.bucket) is not None:
@@ -137,17 +140,22 @@ class Catalog:
     async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
         """Give a bucket `conflicts=none` as a setting of its own, unless it has that."""
         for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
-            if self.node.bucket_properties(bucket).serialised and (bucket == TOKEN_BUCKET or bucket in self.buckets()):
+            if self._is_prepared(bucket):
                 return
             result = await steps.Wait[Admin | Failure](
                 lambda reply: self.node.set_bucket(bucket, {"conflicts": "none"}, reply)
             )
+            if isinstance(result, Failure) and self._is_prepared(bucket):
+                return  # A stalled member has not confirmed it. That member will catch up before it uses the table.
             # A refusal is temporary: the members are deciding something else.
             if isinstance(result, Failure) and (result.missing or not attempts_left):
                 raise Failed(Failure("unavailable", result.message))
             if isinstance(result, Failure) or "becomes" in result.document:
                 await session.pause(_BUCKET_PAUSE_MS * session.database.random())
         raise Failed(Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows that"))
+
+    def _is_prepared(self, bucket: bytes) -> bool:
+        return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.buckets())
 
     async def change(self, session: Session, name: str, change: Callable[[Table], Table]) -> Table:
         """Replace the description by what `change` returns. That may run several times, and raise `TableError`."""

@@ -54,7 +54,9 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
             continue
         name, condition = _key_condition(call)
         if found.setdefault(name, condition) is not condition:
-            raise invalid("KeyConditionExpressions must only contain one condition per key")
+            raise invalid(
+                "Invalid KeyConditionExpression: KeyConditionExpressions must only contain one condition per key"
+            )
     return found
 
 
@@ -101,9 +103,22 @@ def range_of(table: Table, index: Index | None, conditions: dict[str, KeyConditi
     return KeyRange(prefix, start, stop)
 
 
+def _check_sort_prefix(schema: KeySchema, conditions: dict[str, KeyCondition]) -> None:
+    """A condition on one of several sort attributes needs equalities on those before it."""
+    loose: list[str] = []
+    for name, _ in schema.sort:
+        if name in conditions and loose:
+            needed = f"RANGE key attributes {', '.join(loose)} must have equality conditions specified in the query"
+            raise invalid(f"{needed} because a condition is present on key attribute {name}")
+        if name not in conditions or conditions[name].operator != "=":
+            loose.append(name)
+
+
 def _in_order(schema: KeySchema, conditions: dict[str, KeyCondition]) -> list[KeyCondition]:
     if len(conditions) > max(2, len(schema.attributes)):
-        raise invalid("Conditions can be of length 1 or 2 only")
+        given, defined = f"The number of query conditions ({len(conditions)})", len(schema.attributes)
+        raise invalid(f"{given} exceeds the number of key attributes defined in the schema ({defined})")
+    _check_sort_prefix(schema, conditions)
     used = []
     for attribute in schema.attributes[: max(len(conditions), len(schema.partition))]:
         condition = conditions.get(attribute.name)

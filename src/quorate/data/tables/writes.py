@@ -7,7 +7,7 @@ items, decides, and commits them with their stream records if they are still as 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -57,12 +57,41 @@ class Written(NamedTuple):
     new: Item | None
 
 
+class Guard(Protocol):
+    """One more key of a transaction, which keeps it from being done twice."""
+
+    @property
+    def key(self) -> Key: ...
+
+    async def stops(self, inside: Session) -> bool:
+        """True if the writes must not be done."""
+        ...
+
+    async def note(self, inside: Session, results: Sequence[Written]) -> None:
+        """Record that they are done."""
+        ...
+
+
 class Token(NamedTuple):
-    """Makes a transaction idempotent."""
+    """The `Guard` that a `ClientRequestToken` stands for. `TOKEN_BUCKET` must be prepared."""
 
     name: bytes
     digest: str
     """Of the request."""
+
+    @property
+    def key(self) -> Key:
+        return TOKEN_BUCKET, self.name
+
+    async def stops(self, inside: Session) -> bool:
+        digest = await load(inside, self.key, _DIGESTS)
+        if digest not in (None, self.digest):
+            message = "The request uses the same client token as a previous, but non-identical request."
+            raise TableError("IdempotentParameterMismatchException", message)
+        return digest is not None
+
+    async def note(self, inside: Session, results: Sequence[Written]) -> None:
+        await store(inside, self.key, self.digest, limits.TOKEN_LIFETIME_MS)
 
 
 class Cancelled(TableError):
@@ -95,24 +124,27 @@ async def write_one(session: Session, catalog: Catalog, write: Write, needs_old:
         new = write.item if write.kind == PUT else None
         await store(session, write.key, new)
         return Written(None, new)
-    try:
-        results = await write_all(session, catalog, [write])
-    except Cancelled as cancelled:
-        raise cancelled.errors[0] or cancelled from None
-    assert results is not None, "there was no token"
+    results = await write_guarded(session, catalog, write, None)
+    assert results is not None, "there was no guard"
     return results[0]
 
 
+async def write_guarded(session: Session, catalog: Catalog, write: Write, guard: Guard | None) -> list[Written] | None:
+    """`write_all` for one item. It raises the item's own error."""
+    try:
+        return await write_all(session, catalog, [write], guard)
+    except Cancelled as cancelled:
+        raise cancelled.errors[0] or cancelled from None
+
+
 async def write_all(
-    session: Session, catalog: Catalog, writes: Sequence[Write], token: Token | None = None
+    session: Session, catalog: Catalog, writes: Sequence[Write], guard: Guard | None = None
 ) -> list[Written] | None:
-    """Do all writes, of different items, or none. None: the token shows that they were done. Raises `TableError`."""
+    """Do all writes, of different items, or none. None: the guard has stopped them. Raises `TableError`."""
     session.resolve_ms = limits.RESOLVE_MS
-    if token is not None:
-        await catalog.prepare_bucket(session, TOKEN_BUCKET)
     for _ in range(_ATTEMPTS):
         try:
-            return await _Transaction(catalog, writes, token).run(session)
+            return await _Transaction(catalog, writes, guard).run(session)
         except _OldDescription:
             writes = [await _renewed(session, catalog, write) for write in writes]
     raise Failed(Failure("overloaded", "not done: the request has waited too long for its items"))
@@ -126,13 +158,13 @@ async def _renewed(session: Session, catalog: Catalog, write: Write) -> Write:
 
 
 class _Transaction:
-    def __init__(self, catalog: Catalog, writes: Sequence[Write], token: Token | None) -> None:
+    def __init__(self, catalog: Catalog, writes: Sequence[Write], guard: Guard | None) -> None:
         self._catalog = catalog
         self._writes = writes
-        self._token = token
+        self._guard = guard
         self._item_keys = [write.key for write in writes]
         self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
-        self._keys = sorted(self._item_keys) + ([] if token is None else [(TOKEN_BUCKET, token.name)])
+        self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
 
     async def run(self, session: Session) -> list[Written] | None:
         # Transactions that name the same keys share one commit. So the writers of a shard name only its head.
@@ -147,7 +179,7 @@ class _Transaction:
             raise _OldDescription
         trusted = inside.fork()
         trusted.account = EVERYTHING  # No user needs a right to the tokens.
-        if self._token is not None and await _was_used(trusted, self._token):
+        if self._guard is not None and await self._guard.stops(trusted):
             return None
         results = await self._decide(inside)
         records: dict[Key, list[streams.Record]] = {}
@@ -159,8 +191,8 @@ class _Transaction:
                 records.setdefault(head, []).append(record)
         for head, appended in records.items():
             await streams.append(inside, head, appended)
-        if self._token is not None:
-            await store(trusted, (TOKEN_BUCKET, self._token.name), self._token.digest, limits.TOKEN_LIFETIME_MS)
+        if self._guard is not None:
+            await self._guard.note(trusted, results)
         return results
 
     async def _decide(self, inside: Session) -> list[Written]:
@@ -176,14 +208,6 @@ class _Transaction:
         if any(errors):
             raise Cancelled(errors)
         return results
-
-
-async def _was_used(inside: Session, token: Token) -> bool:
-    digest = await load(inside, (TOKEN_BUCKET, token.name), _DIGESTS)
-    if digest not in (None, token.digest):
-        message = "The request uses the same client token as a previous, but non-identical request."
-        raise TableError("IdempotentParameterMismatchException", message)
-    return digest is not None
 
 
 def _after(write: Write, old: Item | None) -> Item | None:

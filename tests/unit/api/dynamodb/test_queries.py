@@ -147,3 +147,24 @@ def test_only_a_local_index_fetches_what_it_does_not_project(large: TableCluster
 def test_a_bad_query_is_refused(large: TableCluster, condition: str, more: Any) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
         large.ask("Query", KeyConditionExpression=condition, **values(p="p"), **more)
+
+
+def test_a_new_index_leaves_out_items_whose_values_are_too_long_for_keys() -> None:
+    cluster = TableCluster(1)
+    cluster.create()
+    for size in (2_048, 2_049):
+        cluster.ask("PutItem", Item=item(pk=str(size), g="g" * size))
+    definitions = [{"AttributeName": "g", "AttributeType": "S"}]
+    cluster.ask(
+        "UpdateTable", AttributeDefinitions=definitions, GlobalSecondaryIndexUpdates=[{"Create": index("by_g", "g")}]
+    )
+    assert [one["pk"] for one in cluster.items(IndexName="by_g")] == [{"S": "2048"}]
+
+
+def test_every_node_finds_an_index_that_was_just_added(cluster: TableCluster) -> None:
+    cluster.create()
+    cluster.ask("PutItem", 2, Item=item(pk="a", g="b"))
+    definitions = [{"AttributeName": "g", "AttributeType": "S"}]
+    updates = [{"Create": index("by_g", "g")}]
+    cluster.ask("UpdateTable", AttributeDefinitions=definitions, GlobalSecondaryIndexUpdates=updates)
+    assert cluster.ask("Scan", 2, IndexName="by_g")["Count"] == 1

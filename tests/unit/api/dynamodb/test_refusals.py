@@ -44,3 +44,36 @@ def indexed() -> TableCluster:
 def test_a_bad_request_is_refused(indexed: TableCluster, operation: str, sent: Any, error: str) -> None:
     with pytest.raises(Refused, match=error):
         indexed.ask(operation, **sent)
+
+
+ONE = "1 validation error detected: "
+PUT = {"Item": item(pk="a", sk="b")}
+BAD_FILTER = {"FilterExpression": "a = :v", "ExpressionAttributeValues": {":v": {"N": ""}}}
+NO_NUMBER = "The parameter cannot be converted to a numeric value"
+
+
+@pytest.mark.parametrize(
+    ("operation", "sent", "message"),
+    [
+        ("UpdateItem", {**KEY, "UpdateExpression": "SET n = :a + :b", **values(a=10**50, b=1)}, "Number overflow.*"),
+        ("PutItem", {"Item": {"n": {"N": "1e-123456789012"}}}, f"{ONE}Number underflow.*"),
+        ("PutItem", {"Item": {"s": {"SS": list("zyzx")}}}, f'{ONE}.*"y", "z", "z", "x".*'),
+        ("DeleteItem", {**KEY, **values(v=1)}, f"{ONE}.* when using expressions"),
+        ("Query", {"KeyConditionExpression": "pk = :v", **BAD_FILTER}, f"{NO_NUMBER}: "),
+        ("Scan", BAD_FILTER, f"ExpressionAttributeValues contains invalid value: {NO_NUMBER} for key :v"),
+        ("Query", {"KeyConditionExpression": "pk = :v", "Limit": 0}, f"{ONE}Value at 'Limit' .*"),
+        ("BatchGetItem", {"RequestItems": {TABLE: {"Keys": []}}}, f"{ONE}Value at 'RequestItems.things.member.Keys.*"),
+        ("BatchWriteItem", {"RequestItems": {"a b": [{"PutRequest": PUT}]}}, f"{ONE}.*Map keys must satisfy.*"),
+        ("BatchWriteItem", {"RequestItems": {TABLE: [{"PutRequest": PUT}] * 99}}, r".*'\{things=\[Write.*\]\}' at .*"),
+        (
+            "TransactWriteItems",
+            {"TransactItems": [{"Put": PUT | {"TableName": "absent"}}, {"Update": SET}]},
+            "Invalid UpdateExpression.*",
+        ),
+    ],
+)
+def test_programs_that_match_on_messages_get_those_of_dynamodb(
+    indexed: TableCluster, operation: str, sent: Any, message: str
+) -> None:
+    with pytest.raises(Refused, match=f"^ValidationException: {message}$"):
+        indexed.ask(operation, **sent)

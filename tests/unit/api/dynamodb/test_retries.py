@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 
 import pytest
 
@@ -10,30 +11,38 @@ from quorate.api.dynamodb import retries, service
 from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import Retries
 from quorate.core import steps
-from quorate.data.session import Session
-from tests.unit.table_cluster import TABLE, TableCluster, item, values
+from quorate.data.session import Operation, Session
+from quorate.data.tables import receipts
+from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
 
 class Client:
-    """Adds 1 to items, through the first node."""
+    """Adds 1 to items, unless it is given another update."""
 
-    def __init__(self, cluster: TableCluster) -> None:
-        self.cluster, self.retries = cluster, Retries()
+    def __init__(self, cluster: TableCluster, update: Document | None = None) -> None:
+        self.cluster, self.retries = cluster, defaultdict[int, Retries](Retries)
+        self.update = update or {"UpdateExpression": "ADD n :n", "ReturnValues": "UPDATED_NEW", **values(n=1)}
         cluster.create()
 
-    def send(self, invocation: str, attempt: int, key: str = "a", user: str = "") -> list[service.Reply]:
-        target, (database, catalog) = "DynamoDB_20120810.UpdateItem", self.cluster.parts(1)
+    def send(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> list[service.Reply]:
+        target, (database, catalog) = "DynamoDB_20120810.UpdateItem", self.cluster.parts(node)
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": invocation, "amz-sdk-request": f"attempt={attempt}"}
-        request = {"TableName": TABLE, "Key": item(pk=key), "UpdateExpression": "ADD n :n", **values(n=1)}
-        body, call = json.dumps(request).encode(), Call(Session(database), catalog)
+        body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update}).encode()
+
+        def run(attempt: receipts.Attempt | None) -> Operation[service.Reply]:
+            return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
+
         replies: list[service.Reply] = []
-        steps.run(self.retries.once(user, headers, body, lambda: service.respond(call, target, body)), replies.append)
+        steps.run(self.retries[node].once(user, headers, body, run), replies.append)
         return replies
 
-    def ask(self, invocation: str, attempt: int, key: str = "a", user: str = "") -> int:
-        replies = self.send(invocation, attempt, key, user)
+    def reply(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> service.Reply:
+        replies = self.send(invocation, attempt, key, user, node)
         self.cluster.until(lambda: replies)
-        return replies[0].status
+        return replies[0]
+
+    def ask(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> int:
+        return self.reply(invocation, attempt, key, user, node).status
 
     def count(self, key: str = "a") -> int:
         return int(self.cluster.ask("GetItem", Key=item(pk=key))["Item"]["n"]["N"])
@@ -55,15 +64,59 @@ def test_other_requests_are_no_retries() -> None:
     assert (client.count(), client.count("b")) == (4, 1)
 
 
-def test_the_oldest_replies_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 2_000)
+@pytest.mark.parametrize("attempts", [(1, 2), (2, 1)])
+def test_attempts_at_other_nodes_count_once_and_get_the_first_reply(attempts: tuple[int, int]) -> None:
+    client = Client(cluster := TableCluster())
+    replies = [client.send("x", attempt, node=node) for node, attempt in enumerate(attempts, start=1)]
+    cluster.until(lambda: all(replies))
+    assert client.count() == 1
+    cluster.ask("PutItem", Item=item(pk="a", n=50))
+    documents = [reply.document for (reply,) in replies] + [client.reply("x", 3, node=3).document]
+    assert (documents, client.count()) == ([{"Attributes": item(n=1)}] * 3, 50)
+    assert cluster.items() == [item(pk="a", n=50)]
+
+
+@pytest.mark.parametrize(
+    ("expression", "given"),
+    [
+        ("SET n = n + :v", {"v": 1}),
+        ("SET l = list_append(l, :v)", {"v": [1]}),
+        ("SET l[9] = :v", {"v": 1}),
+        ("REMOVE l[0]", {}),
+        ("SET n = m, m = n", {}),
+        ("SET n = if_not_exists(n, :v), m = :v ADD s :s REMOVE l", {"v": 7, "s": {1}}),
+    ],
+)
+def test_a_retry_at_another_node_changes_nothing(expression: str, given: Document) -> None:
+    client = Client(cluster := TableCluster(1), {"UpdateExpression": expression, **values(**given)})
+    cluster.ask("PutItem", Item=item(pk="a", n=1, m=2, l=[1, 2]))
+    assert client.ask("x", 1) == 200
+    once = cluster.items()
+    client.retries.clear()
+    assert (client.ask("x", 2), cluster.items()) == (200, once)
+
+
+def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
+    monkeypatch.setattr(receipts, "RECEIPTS_BYTES_MAX", 300)
     client = Client(TableCluster(1))
+    assert client.ask("overtaken", 2) == 200
     for invocation in "abcdef":
         client.ask(invocation, 1)
-    client.ask("f", 2)
-    assert client.count() == 6
-    client.ask("a", 2)
+    assert [client.ask(*request) for request in [("a", 2), ("e", 2), ("overtaken", 1)]] == [500, 200, 200]
     assert client.count() == 7
+
+
+def test_a_retry_of_a_busy_item_is_done_if_this_node_has_refused_all_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(receipts, "RECEIPTS_BYTES_MAX", 0)
+    client = Client(cluster := TableCluster())
+    client.ask("earlier", 1)
+    cluster.cut(1, 2)
+    cluster.cut(1, 3)
+    assert [client.ask("x", 1), client.ask("y", 1)] == [503, 503]
+    cluster.heal(introduced=True)
+    assert [client.ask("x", 2), client.ask("y", 3)] == [200, 500]
+    assert client.count() == 2
 
 
 @pytest.mark.parametrize(("outage_ms", "failures"), [(2_500, False), (12_000, True)])
@@ -82,7 +135,6 @@ def test_an_update_counts_once_if_its_node_is_cut_off_during_the_commit(outage_m
     cluster.heal()
     cluster.until(lambda: all(replies))
     cluster.world.run(1_000)
-    assert any(reply.status == 500 for (reply,) in replies) == failures
+    assert failures or all(reply.status != 500 for (reply,) in replies)
     for key in keys:
-        status = client.ask("x", 2, key)
-        assert (status, client.count(key)) in [(200, 2), (500, 1), (500, 2)]
+        assert (client.ask("x", 2, key), client.count(key)) == (200, 2)

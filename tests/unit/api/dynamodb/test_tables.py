@@ -209,3 +209,13 @@ def test_a_table_is_the_same_in_each_region() -> None:
     for node in (1, 2):
         cluster.ask("UpdateItem", node, Key=item(pk="a"), UpdateExpression="ADD n :n", **values(n=1))
     assert cluster.items(node=2) == cluster.items(node=1) == [item(pk="a", n=2)]
+
+
+@pytest.mark.parametrize("operation", ["DescribeTable", "Scan", "ListTables"])
+def test_a_node_that_was_stalled_finds_a_table_that_was_created_meanwhile(operation: str) -> None:
+    cluster = TableCluster()
+    cluster.muted.add(3)
+    cluster.create()
+    cluster.muted.clear()
+    assert not cluster.parts(3)[1].buckets()
+    assert cluster.ask(operation, node=3).get("TableNames", [TABLE]) == [TABLE]

@@ -69,9 +69,11 @@ class Bindings:
             try:
                 self._values[key] = checked(value)
             except TableError as error:
-                if error.kind != "ValidationException":
-                    raise
-                raise invalid(f"ExpressionAttributeValues contains invalid value: {error} for key {key}") from None
+                if error.kind == "ValidationException":
+                    error.formerly(
+                        f"ExpressionAttributeValues contains invalid value: {error.older_wording} for key {key}"
+                    )
+                raise
         size = item_size(self._values) + sum([len(key) + text_size(name) for key, name in self._names.items()])
         if size > limits.SUBSTITUTED_BYTES_MAX:
             raise invalid("Combined size of ExpressionAttributeNames and ExpressionAttributeValues exceeds max size")

@@ -1,0 +1,70 @@
+"""Reads and answers the usual requests of DynamoDB's clients without the HTTP library, which costs more than a get.
+
+It takes only a small `POST /` in a strict form, whose head arrives in one piece. The first request of any other form
+hands its connection to the library for good. So the library starts at the beginning of a request, and it alone judges
+unusual or malformed ones.
+"""
+
+from __future__ import annotations
+
+import re
+from email.utils import formatdate
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+from multidict import CIMultiDict
+
+from quorate.core.limits import HTTP_FIELDS_MAX, KIB
+
+HEAD_BYTES_MAX: Final = 4 * KIB
+BODY_BYTES_MAX: Final = 12 * KIB
+"""Together they are no more than the head that any client may send."""
+
+_LINE: Final = "POST / HTTP/1.1\r\n"
+_HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))
+_FIELD: Final = re.compile(r"([^:]++): ++([^\r]*+)\r\n")
+_LENGTH: Final = re.compile(r"[1-9][0-9]{0,5}")
+_NEEDED: Final = frozenset(("host", "x-amz-target", "content-length"))
+_UNUSUAL: Final = frozenset(("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id"))
+
+
+class Head(NamedTuple):
+    headers: CIMultiDict[str]
+    size: int
+    total_size: int
+    """With the body."""
+
+
+def head_of(data: bytes) -> Head | None:
+    """Of the request with which `data` begins. None: it is for the library."""
+    match = _HEAD.match(data, 0, HEAD_BYTES_MAX)
+    if match is None:
+        return None
+    size = match.end()
+    text = data[len(_LINE) : size - 2].decode()
+    headers = CIMultiDict(_FIELD.findall(text))
+    if " \r" in text or not _are_usual(tuple(headers), len(headers)):
+        return None
+    length = headers["Content-Length"]
+    if not _LENGTH.fullmatch(length) or int(length) > BODY_BYTES_MAX:
+        return None
+    return Head(headers, size, size + int(length)) if headers.get("Connection", "keep-alive") == "keep-alive" else None
+
+
+@lru_cache(maxsize=64)
+def _are_usual(names: tuple[str, ...], count: int) -> bool:
+    distinct = {name.lower() for name in names}
+    return len(distinct) == count and distinct >= _NEEDED and distinct.isdisjoint(_UNUSUAL)
+
+
+def response(status: int, fields: str, body: bytes, now_ms: int, closes: bool) -> bytes:
+    """`fields`: lines of the head, each with its end."""
+    head = f"{_beginning(status, now_ms // 1000, closes)}{fields}Content-Length: {len(body)}\r\n\r\n"
+    return head.encode() + body
+
+
+@lru_cache(maxsize=8)
+def _beginning(status: int, now_s: int, closes: bool) -> str:
+    line, closing = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}", "Connection: close\r\n" if closes else ""
+    return f"{line}\r\nDate: {formatdate(now_s, usegmt=True)}\r\nServer: Quorate\r\n{closing}"

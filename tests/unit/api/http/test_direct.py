@@ -1,0 +1,112 @@
+"""Requests that bypass the HTTP library are framed and limited as the library's are."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from quorate.api.dynamodb import service
+from quorate.api.http.direct import head_of
+from quorate.core import steps
+from tests.unit.http_session import Session, run
+
+AUTHORIZATION = "AWS4-HMAC-SHA256 Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
+
+
+def request(body: str = "[1]", more: str = "", host: str = "localhost") -> bytes:
+    fields = f"Host: {host}\r\nX-Amz-Target: T.Echo\r\nAuthorization: {AUTHORIZATION}\r\n{more}"
+    return f"POST / HTTP/1.1\r\n{fields}Content-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+async def reply(reader: asyncio.StreamReader) -> tuple[dict[bytes, bytes], Any]:
+    line, *fields = (await reader.readuntil(b"\r\n\r\n")).lower().splitlines()[:-1]
+    head = {b"": line} | {name: value for name, _, value in (field.partition(b": ") for field in fields)}
+    return head, json.loads(await reader.readexactly(int(head[b"content-length"])))
+
+
+@pytest.fixture
+def held(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """Each operation returns its body. If that is `[0]`, it first waits for the callback that this list gets."""
+    waiting: list[Any] = []
+
+    async def respond(call: Any, target: str, body: bytes) -> service.Reply:
+        if body == b"[0]":
+            await steps.Wait[None](waiting.append)
+        return service.Reply(200, json.loads(body))
+
+    monkeypatch.setattr(service, "respond", respond)
+    return waiting
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        "Transfer-Encoding: chunked\r\n",
+        "content-length: 3\r\n",
+        "Connection: close\r\n",
+        "Expect: 100-continue\r\n",
+        "A : b\r\n",
+        "A: b \r\n",
+        "A: b\r\n c\r\n",
+        "A: b\nC: d\r\n",
+        "A: é\r\n",
+        f"A: {'b' * 5_000}\r\n",
+    ],
+    ids=range(10),
+)
+def test_an_unusual_request_is_left_to_the_library(more: str) -> None:
+    assert head_of(request()) is not None
+    assert head_of(request(more=more)) is None
+
+
+@pytest.mark.parametrize("cut", [5, -3, -1, 10_000])
+def test_a_request_in_two_pieces_gets_the_same_reply_as_from_the_library(held: list[Any], cut: int) -> None:
+    async def story(http: Session) -> None:
+        reader, writer = await http.raw(request()[:cut])
+        await http.get("/healthz")  # By now the server has read the first piece.
+        writer.write(request()[cut:])
+        head, body = await reply(reader)
+        writer.write(request(more="A: b \r\n"))
+        other_head, other_body = await reply(reader)
+        assert (head.keys(), head[b""], body) == (other_head.keys(), other_head[b""], other_body)
+
+    run(story)
+
+
+def test_pipelined_requests_are_answered_in_order(held: list[Any]) -> None:
+    async def story(http: Session) -> None:
+        reader, writer = await http.raw(request("[0]"))
+        await http.until(lambda: bool(held))
+        writer.write(request("[1]") + request("[2]"))
+        await http.get("/healthz")
+        held.pop()(None)
+        writer.write(request("[3]"))
+        assert [(await reply(reader))[1] for _ in range(4)] == [[0], [1], [2], [3]]
+
+    run(story)
+
+
+def test_a_server_that_closes_first_answers_the_running_request(held: list[Any]) -> None:
+    async def story(http: Session) -> None:
+        reader, _ = await http.raw(request("[0]"))
+        await http.until(lambda: bool(held))
+        http.pass_time(3_600)
+        http.server.close()
+        held.pop()(None)
+        assert ((await reply(reader))[1], await reader.read()) == ([0], b"")
+
+    run(story)
+
+
+def test_a_foreign_host_and_a_body_that_stops_end_the_connection(held: list[Any]) -> None:
+    async def story(http: Session) -> None:
+        slow, _ = await http.raw(request()[:-1])
+        foreign, _ = await http.raw(request(host="example.org"))
+        assert b" 421 " in await foreign.read()
+        http.pass_time(3_600)
+        assert await slow.read() == b""
+
+    run(story)
