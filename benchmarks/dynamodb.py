@@ -1,9 +1,10 @@
 """DynamoDB's API, compared with Quorate's own HTTP API and with dynalite.
 
-    python benchmarks/dynamodb.py [--rounds 5] [--seconds 3] [--items 2000] [--dynalite node_modules/dynalite/cli.js]
+    python benchmarks/dynamodb.py [--rounds 5] [--seconds 1.5] [--items 1500] [--dynalite node_modules/dynalite/cli.js]
 
 Three nodes (rocksdb), and clients that send one request at a time. The workloads take turns. Prints the median rate of
-each, the time of a Query before and after the table grows tenfold, and how soon a change is in the stream.
+each, the time of a Query in a table and in one ten times as large, and how soon a change is in the stream. "HTTP put"
+and "HTTP get" use a `conflicts=none` bucket, as a table does.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ import statistics
 import subprocess
 import tempfile
 import time
+import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +29,7 @@ from quorate.cli.connections.link import Link
 
 CLIENTS = 16
 KEYS = 800
+QUERIES = 100
 VALUE = "v" * 100
 SIGNED = (
     "X-Amz-Date: 20260101T000000Z\r\nContent-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 "
@@ -38,7 +42,8 @@ def http(method: str, path: str, body: str = "", headers: str = "") -> bytes:
 
 
 def call(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
-    return http("POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{SIGNED}")
+    attempt = f"amz-sdk-invocation-id: {uuid.uuid4()}\r\namz-sdk-request: attempt=1\r\n"
+    return http("POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNED}")
 
 
 def key(number: int) -> dict[str, Any]:
@@ -105,6 +110,8 @@ async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], r
         "PutItem": (ours, puts),
         "HTTP get": (ours, [http("GET", path) for path in paths]),
         "GetItem": (ours, gets),
+        "HTTP put, always-writable": (ours, [http("PUT", path.replace("native", "other"), VALUE) for path in paths]),
+        "HTTP get, always-writable": (ours, [http("GET", path.replace("native", "other")) for path in paths]),
         **({"dynalite PutItem": (dynalite, puts), "dynalite GetItem": (dynalite, gets)} if dynalite else {}),
     }
     for addresses in filter(None, (ours, dynalite)):
@@ -120,7 +127,8 @@ async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], r
         cost = f", {1e6 * statistics.median(cost for _, cost in found):.0f} µs of the nodes' processors"
         say(f"{name}: {rates[name]:.0f}/s{cost if workloads[name][0] is ours else ''}")
     for item, value in (("PutItem", "HTTP put"), ("GetItem", "HTTP get")):
-        say(f"{item} / {value}: {rates[item] / rates[value]:.2f}")
+        for other in filter(rates.__contains__, (value, f"{value}, always-writable", f"dynalite {item}")):
+            say(f"{item} / {other}: {rates[item] / rates[other]:.2f}")
 
 
 async def time_queries(addresses: list[str], items: int) -> None:
@@ -129,21 +137,23 @@ async def time_queries(addresses: list[str], items: int) -> None:
         "KeySchema": [{"AttributeName": "g", "KeyType": "HASH"}],
         "Projection": {"ProjectionType": "ALL"},
     }
-    await send_all(addresses, [create_table("grown", GlobalSecondaryIndexes=[index])])
-    for first, end in ((0, items), (items, 10 * items)):
-        await send_all(addresses, [put_item("grown", number) for number in range(first, end)])
-        for what, name, attribute in (("the table", None, "pk"), ("a global index", "by_g", "g")):
-            times = []
-            async with connection(addresses[0]) as ask:
-                for number in range(0, 110, 10):
-                    condition = {
-                        "KeyConditionExpression": f"{attribute} = :p",
-                        "ExpressionAttributeValues": {":p": key(number)["pk"]},
-                    }
-                    began_s = time.monotonic()
-                    await ask(call("Query", TableName="grown", IndexName=name, **condition))
-                    times.append(time.monotonic() - began_s)
-            say(f"Query of {what} for 10 of {end} items: {1000 * statistics.median(times):.1f} ms")
+    sizes = {"small": items, "large": 10 * items}
+    for table, size in sizes.items():
+        await send_all(addresses, [create_table(table, GlobalSecondaryIndexes=[index])])
+        await send_all(addresses, [put_item(table, number) for number in range(size)])
+    for what, name, attribute in (("the table", None, "pk"), ("a global index", "by_g", "g")):
+        times: dict[str, list[float]] = {table: [] for table in sizes}
+        async with connection(addresses[0]) as ask:
+            for turn, (table, size) in product(range(QUERIES), sizes.items()):
+                condition = {
+                    "KeyConditionExpression": f"{attribute} = :p",
+                    "ExpressionAttributeValues": {":p": key(turn * 7919 % size)["pk"]},
+                }
+                began_s = time.monotonic()
+                await ask(call("Query", TableName=table, IndexName=name, **condition))
+                times[table].append(time.monotonic() - began_s)
+        for table, size in sizes.items():
+            say(f"Query of {what} for 10 of {size} items: {1000 * statistics.median(times[table]):.1f} ms")
 
 
 async def time_stream(addresses: list[str], count: int) -> None:
@@ -183,8 +193,8 @@ async def time_stream(addresses: list[str], count: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=3, help="of each workload in each round")
-    parser.add_argument("--items", type=int, default=2_000, help="of the smaller table, and of the stream")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each workload in each round")
+    parser.add_argument("--items", type=int, default=1_500, help="of the smaller table, and of the stream")
     parser.add_argument("--dynalite", type=Path, help="its cli.js, from `npm install dynalite`")
     options, peer, dynalite = parser.parse_args(), None, []
     with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "cluster", 3) as nodes:
