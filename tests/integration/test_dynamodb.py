@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
@@ -18,7 +17,7 @@ from botocore.exceptions import ClientError, WaiterError
 from tests.conftest import Cluster, MakeCluster
 from tests.patience import succeeded
 from tests.settled import eventually
-from tests.unit.api.dynamodb.test_streams import replayed, stream
+from tests.unit.api.dynamodb.test_streams import stream
 from tests.unit.api.dynamodb.test_transactions import add
 from tests.unit.table_cluster import definition, index, item
 
@@ -133,28 +132,3 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
     assert refusal(key_id, secret, "other") == "AccessDeniedException"
     user("delete", "shop")
     assert refusal(key_id, secret) == "UnrecognizedClientException"
-
-
-@pytest.mark.slow
-def test_transfers_and_their_stream_survive_a_kill(cluster: Cluster) -> None:
-    clients = [_SESSION.client("dynamodb", **options(cluster, node)) for node in (1, 3)]
-    arn = clients[0].create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
-    wait_for_table(cluster, 3)
-
-    def transfer(number: int) -> str:
-        if number == 15:
-            cluster.node(2).kill()
-        entries = [add("abc"[number % 3], -number - 1), add("abc"[number % 3 - 1], number + 1), add(f"t{number}", 1)]
-        with suppress(ClientError):
-            clients[number % 2].transact_write_items(TransactItems=entries)
-            return f"t{number}"
-        return ""
-
-    with ThreadPoolExecutor(4) as pool:
-        acknowledged = set(pool.map(transfer, range(40))) - {""}
-    cluster.restart(2)
-    wait_for_table(cluster, 2)
-    items = {one["pk"]["S"]: one for one in clients[1].scan(TableName="things")["Items"]}
-    assert acknowledged and all(items[name]["n"] == {"N": "1"} for name in acknowledged)
-    assert sum(int(items[name]["n"]["N"]) for name in "abc") == 0
-    assert replayed(records(cluster, arn)) == items

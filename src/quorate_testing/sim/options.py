@@ -42,10 +42,10 @@ class SimOptions(msgspec.Struct, frozen=True):
     """Names of faults, as the transcript shows them (`f12`), that do not happen: how a failing run is made smaller."""
     mutant: str = ""
     """A bug that is planted on purpose (`mutants`); "" is the code as it is."""
-    workload: Literal["storage", "mixed", "transactions", "buckets"] = "storage"
+    workload: Literal["storage", "mixed", "transactions", "buckets", "tables"] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
-    (`bucket_generations`)."""
+    (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
     features: tuple[str, ...] = ()
     """Of the mixed workload; empty: the seed chooses."""
     level: int = 0

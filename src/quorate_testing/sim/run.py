@@ -41,6 +41,7 @@ from quorate_testing.sim.quorums import check_quorums
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 from quorate_testing.sim.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
+from quorate_testing.sim.tables.run import TableSimulation
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.run import TransactionSimulation
 from quorate_testing.sim.tuning import Tuning
@@ -89,7 +90,9 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
 
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation:
+) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation | TableSimulation:
+    if options.workload == "tables":
+        return TableSimulation(seed, options, transcript)
     if options.workload == "buckets":
         return BucketSimulation(seed, options, transcript)
     if options.workload == "transactions":

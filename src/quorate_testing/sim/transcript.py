@@ -10,6 +10,7 @@ Nothing here changes a run: its trace hash is the same with and without.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import Any
 
 import msgspec
 
@@ -26,7 +27,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of
 from quorate_testing.sim.trace import KIND_CONNECTION, KIND_FAULT, KIND_FRAME, KIND_INVOKE, KIND_LOST, KIND_RESULT
-from quorate_testing.sim.transactions.run import TransactionSimulation
+from quorate_testing.sim.transactions.phases import Phases
 from quorate_testing.sim.wording import describe_key, describe_message
 
 _SUBJECT_OF = {
@@ -62,7 +63,7 @@ class Transcript:
 
     def __init__(
         self,
-        simulation: Simulation | MixedSimulation | TransactionSimulation | BucketSimulation,
+        simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation,
         write: Callable[[str], None],
         about: str = "",
         only: Collection[str] = (),
@@ -166,7 +167,7 @@ class Transcript:
 
 
 def keys_about(
-    simulation: Simulation | MixedSimulation | TransactionSimulation | BucketSimulation, about: str
+    simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation, about: str
 ) -> list[tuple[bytes, bytes]]:
     """The (bucket, key) pairs that a person means by `bucket:key` or `key`; none for "".
 

@@ -6,6 +6,7 @@ import uuid
 from typing import Final
 
 from msgspec.structs import replace
+from xxhash import xxh3_128_digest
 
 from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
@@ -22,9 +23,10 @@ _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
 
 
 async def create_table(call: Call, request: Document) -> Document:
-    # The node's random numbers are seeded in the simulator.
-    drawn = b"".join([int(call.session.database.random() * 2**32).to_bytes(4, "big") for _ in range(4)])
-    table = definitions.new_table(request, str(uuid.UUID(bytes=drawn, version=4)), call.session.now_ms())
+    # The id comes from the node's own time and random numbers, so that the simulator can repeat it.
+    now_ms = call.session.now_ms()
+    origin = f"{request['TableName']} {call.catalog.node.self_number()} {now_ms} {call.session.database.random()}"
+    table = definitions.new_table(request, str(uuid.UUID(bytes=xxh3_128_digest(origin.encode()), version=4)), now_ms)
     await call.catalog.create(call.session, table)
     return {"TableDescription": describe(call, table, "CREATING")}
 

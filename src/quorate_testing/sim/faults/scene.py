@@ -17,7 +17,7 @@ them differs by nothing but what follows from that: how a failing run is made sm
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from quorate.core.record import VersionVector
@@ -51,7 +51,7 @@ class Stakes(NamedTuple):
     history: History
     promised: Callable[[], Mapping[bytes, VersionVector]]
     """For each storage key, a clock that covers what is acknowledged."""
-    register_names: Sequence[tuple[bytes, bytes]]
+    register_names: Iterable[tuple[bytes, bytes]]
     """(bucket, key) of the keys in `conflicts=none` buckets that were used."""
     any_name: Callable[[SeededRng], tuple[bytes, bytes]]
     """Draws one of the keys that clients use."""

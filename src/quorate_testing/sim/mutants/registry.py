@@ -37,6 +37,7 @@ SUBJECTS: Final = (
     "data_model",
     "transactions",
     "bucket_generations",
+    "tables",
 )
 PLAIN: Final = SimOptions()
 """The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""

@@ -13,8 +13,8 @@ from typing import Final
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.leftovers import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
-from quorate_testing.sim.transactions.load import Load
 
 CALLBACKS_MAX: Final = 30
 LOOK_INTERVAL_MS_MAX: Final = 20.0
@@ -24,7 +24,7 @@ BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 
 
 class Deaths:
-    def __init__(self, faults: Faults, load: Load, rng: SeededRng, kinds: tuple[str, ...]) -> None:
+    def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, kinds: tuple[str, ...]) -> None:
         self._faults = faults
         self._scene = faults.scene
         self._load = load

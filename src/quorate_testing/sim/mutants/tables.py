@@ -1,0 +1,57 @@
+"""Planted bugs in tables, indexes, streams and change feeds."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from quorate.data.tables import receipts, streams, writes
+from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.feed_list import Feed
+from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.options import SimOptions
+
+CALM: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
+WHY: Final = "only this workload has tables, indexes and feeds"
+
+
+@mutant("A transaction on a table commits its items one after the other.", ("bank",), CALM, WHY)
+def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
+    async def write_all(session: Any, catalog: Any, all_writes: Any, guard: Any = None) -> Any:
+        results = await genuine(session, catalog, all_writes[:1], guard)
+        if results is not None and len(all_writes) > 1:
+            results += await genuine(session, catalog, all_writes[1:])
+        return results
+
+    genuine = patches.replace(writes, "write_all", write_all)
+
+
+@mutant("An update leaves no receipt, so its retry at another node counts again.", ("once",), CALM, WHY)
+def updates_leave_no_receipts(patches: Patches) -> None:
+    patches.replace(receipts, "are_needed", lambda node, write: False)
+
+
+@mutant("A key whose indexed field changes loses its old entry, and gets no new one.", ("index",), CALM, WHY)
+def a_changed_key_leaves_its_index(patches: Patches) -> None:
+    def of_indexes(self: IndexEntries, *arguments: Any) -> Any:
+        batch = genuine(self, *arguments)
+        return [operation for operation in batch if operation[2] is None] or batch
+
+    genuine = patches.replace(IndexEntries, "_of_indexes", of_indexes)
+
+
+@mutant("A transaction appends only its first record to each shard of the stream.", ("stream",), CALM, WHY)
+def a_transaction_has_one_stream_record(patches: Patches) -> None:
+    def append(inside: Any, head: Any, records: Any) -> Any:
+        return genuine(inside, head, records[:1])
+
+    genuine = patches.replace(streams, "append", append)
+
+
+@mutant("A feed lists a key when it is first written, and not when it changes.", ("feed",), CALM, WHY)
+def a_feed_lists_each_key_once(patches: Patches) -> None:
+    def changes(self: Feed, *arguments: Any) -> Any:
+        batch = genuine(self, *arguments)
+        return [] if any(operation[2] is None for operation in batch) else batch
+
+    genuine = patches.replace(Feed, "changes", changes)

@@ -1,0 +1,1 @@
+"""The tables workload: DynamoDB's API, indexes, streams and change feeds under faults."""

@@ -1,0 +1,207 @@
+"""What clients do to one table, and what must hold.
+
+| check | meaning |
+|---|---|
+| bank | Transfers keep the sum of the accounts. |
+| once | An append is in its list once if it was acknowledged, never if it was refused, and never twice. |
+| index | A query finds a write that was acknowledged. In the end, every index equals a scan. |
+| stream, feed | The copy that a reader has built from it equals a scan. |
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from typing import Any, Final
+
+from quorate.core.tables.table import bucket_of
+from quorate_testing.sim.history import FAILED, OK, Outcome
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.tables.copies import FeedCopy, StreamCopy, name_of
+from quorate_testing.sim.tables.sdk import Document, Link, Sdk
+from quorate_testing.sim.transactions.dialogue import Table
+
+NAME: Final = "ledger"
+BUCKET: Final = bucket_of(NAME)
+GROUPS: Final = ("a", "b", "c")
+ACCOUNTS: Final = [f"{'pq'[number % 2]}/account{number}" for number in range(4)]
+LISTS: Final = ["r/list0", "s/list1"]
+OTHERS: Final = [f"{'pqrs'[number % 4]}/other{number}" for number in range(12)]
+INDEXES: Final = {"by_group": ("g", "n"), "local": ("pk", "n"), "added": ("g", "sk")}
+SMALL_TABLES_MAX: Final = 2
+_KINDS: Final = {"pk": "S", "sk": "S", "g": "S", "n": "N"}
+_DEFINITIONS: Final = [{"AttributeName": name, "AttributeType": kind} for name, kind in _KINDS.items()]
+
+
+def key_of(name: str) -> Document:
+    return {attribute: {"S": part} for attribute, part in zip(("pk", "sk"), name.split("/"), strict=True)}
+
+
+def _schema(*names: str) -> list[Document]:
+    return [{"AttributeName": name, "KeyType": kind} for name, kind in zip(names, ("HASH", "RANGE"), strict=True)]
+
+
+def _units(shards: int) -> Document:
+    return {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1_000 * max(1, shards)}}
+
+
+def _index(name: str) -> Document:
+    return {"IndexName": name, "KeySchema": _schema(*INDEXES[name]), "Projection": {"ProjectionType": "ALL"}}
+
+
+def _update(name: str, expression: str, **values: Any) -> Document:
+    given = {f":{placeholder}": value for placeholder, value in values.items()}
+    return {"TableName": NAME, "Key": key_of(name), "UpdateExpression": expression, "ExpressionAttributeValues": given}
+
+
+def _query(index: str, value: Document, limit: int) -> Document:
+    condition = {"KeyConditionExpression": f"{INDEXES[index][0]} = :v", "ExpressionAttributeValues": {":v": value}}
+    return {"TableName": NAME, "IndexName": index, "Limit": limit, **condition}
+
+
+class Ledger:
+    def __init__(self, link: Link, table: Table, shards: int) -> None:
+        """`shards`: of the table's stream; 0: it has none."""
+        self._sdk = Sdk(link, table)
+        self._table = table
+        self._shards = shards
+        self._appends: dict[str, Outcome] = {}
+        self._small_tables = 0
+        self._indexes = ["by_group", "local"]
+        self._stream: StreamCopy | None = None
+        self._feed = FeedCopy(link, table, BUCKET)
+
+    async def create(self, rng: SeededRng) -> bool:
+        """True if the table exists. The caller turns its change feed on."""
+        request: Document = {"TableName": NAME, "AttributeDefinitions": _DEFINITIONS, "KeySchema": _schema("pk", "sk")}
+        request |= _units(self._shards) | {"LocalSecondaryIndexes": [_index("local")]}
+        request["GlobalSecondaryIndexes"] = [_index("by_group") | _units(1)]
+        if self._shards:
+            request["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+        created = await self._sdk.call(rng, "CreateTable", request, expected="ResourceInUseException")
+        if created.outcome == FAILED and created.value != "ResourceInUseException":
+            return False
+        described = await self._sdk.call(rng, "DescribeTable", {"TableName": NAME}, "ResourceNotFoundException")
+        if not described.ok or not self._shards:
+            return described.ok
+        arn = described.value["Table"]["LatestStreamArn"]
+        stream = await self._sdk.call(rng, "DescribeStream", {"StreamArn": arn})
+        if stream.ok:
+            shards = [shard["ShardId"] for shard in stream.value["StreamDescription"]["Shards"]]
+            self._stream = StreamCopy(self._sdk, self._table, arn, shards)
+        return stream.ok
+
+    async def add_index(self, rng: SeededRng) -> None:
+        updates = [{"Create": _index("added") | _units(1)}]
+        request = {"TableName": NAME, "AttributeDefinitions": _DEFINITIONS, "GlobalSecondaryIndexUpdates": updates}
+        if (await self._sdk.call(rng, "UpdateTable", request, expected="ValidationException")).ok:
+            self._indexes.append("added")
+
+    async def turn(self, rng: SeededRng) -> None:
+        forms = [*[self._transfer] * 3, *[self._append] * 2, *[self._overwrite] * 2, self._add_up, self._find_new_item]
+        if self._small_tables < SMALL_TABLES_MAX and rng.chance(0.03):
+            await self._find_new_table(rng)
+        else:
+            await rng.choice(forms)(rng)
+
+    def _new_append(self, rng: SeededRng) -> tuple[str, Document]:
+        mark = f"m{next(self._table.numbers)}"
+        expression = "SET marks = list_append(if_not_exists(marks, :none), :mark)"
+        return mark, _update(rng.choice(LISTS), expression, none={"L": []}, mark={"L": [{"S": mark}]})
+
+    async def _append(self, rng: SeededRng) -> None:
+        mark, update = self._new_append(rng)
+        self._appends[mark] = (await self._sdk.call(rng, "UpdateItem", update)).outcome
+
+    async def _transfer(self, rng: SeededRng) -> None:
+        amount, (mark, append) = 1 + rng.below(50), self._new_append(rng)
+        updates = [
+            _update(name, "ADD n :n SET g = :g", n={"N": str(change)}, g={"S": rng.choice(GROUPS)})
+            for name, change in zip(rng.sample(ACCOUNTS, 2), (-amount, amount), strict=True)
+        ]
+        request = {"TransactItems": [{"Update": one} for one in (*updates, append)], "ClientRequestToken": mark}
+        self._appends[mark] = (await self._sdk.call(rng, "TransactWriteItems", request)).outcome
+
+    async def _overwrite(self, rng: SeededRng) -> None:
+        key = key_of(rng.choice(OTHERS))
+        if rng.chance(0.3):
+            await self._sdk.call(rng, "DeleteItem", {"TableName": NAME, "Key": key})
+        else:
+            more = {"g": {"S": rng.choice(GROUPS)}, "n": {"N": str(rng.below(9))}}
+            item = key | {name: value for name, value in more.items() if rng.chance(0.8)}
+            await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})
+
+    async def _add_up(self, rng: SeededRng) -> None:
+        gets = [{"Get": {"TableName": NAME, "Key": key_of(name)}} for name in ACCOUNTS]
+        answer = await self._sdk.call(rng, "TransactGetItems", {"TransactItems": gets})
+        if answer.ok:
+            self._check_sum([one["Item"] for one in answer.value["Responses"] if one])
+
+    def _check_sum(self, accounts: list[Document]) -> None:
+        self._table.count("sums checked")
+        if total := sum([int(account["n"]["N"]) for account in accounts]):
+            self._table.violated("bank", f"the accounts hold {total}, not 0: {accounts}")
+
+    async def _find_new_item(self, rng: SeededRng) -> None:
+        name, index = f"new{next(self._table.numbers)}", rng.choice(self._indexes)
+        item = key_of(f"{name}/item") | {"g": {"S": name}, "n": {"N": "1"}}
+        if (await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})).ok:
+            found = await self._sdk.items(rng, "Query", _query(index, {"S": name}, 10))
+            if found not in (None, [item]):
+                self._table.violated("index", f"{index} has {found}, and not {item}")
+
+    async def _find_new_table(self, rng: SeededRng) -> None:
+        self._small_tables += 1
+        named = {"TableName": f"small{self._small_tables}"}
+        request = named | _units(1) | {"AttributeDefinitions": _DEFINITIONS[:2], "KeySchema": _schema("pk", "sk")}
+        if (await self._sdk.call(rng, "CreateTable", request, expected="ResourceInUseException")).ok:
+            for _ in range(3):
+                await self._sdk.call(rng, "DescribeTable", named)
+
+    async def follow(self, rng: SeededRng) -> bool:
+        """Read on in the stream and the feed, in one caller at a time. True if neither had more."""
+        has_all = self._stream is None or await self._stream.read(rng)
+        return await self._feed.read(rng) and has_all
+
+    async def audit(self, rng: SeededRng) -> bool:
+        """Compare everything with a scan. False: a read has failed, or an abandoned attempt has changed the table."""
+        scanned = await self._scan(rng)
+        if scanned is None or not await self.follow(rng):
+            return False
+        copies = {"stream": self._stream.items if self._stream else scanned, "feed": self._fed_items()}
+        queries = [
+            (index, {"S": value}) for index in self._indexes for value in ("pqrs" if index == "local" else GROUPS)
+        ]
+        results = [await self._sdk.items(rng, "Query", _query(index, value, 3)) for index, value in queries]
+        if None in results or await self._scan(rng) != scanned:
+            return False
+        for check, copy in copies.items():
+            for name in sorted(name for name in copy | scanned if copy.get(name) != scanned.get(name)):
+                self._table.violated(check, f"the copy has {copy.get(name)} for {name}, not {scanned.get(name)}")
+        for (index, value), found in zip(queries, results, strict=True):
+            self._check_query(index, value, found or [], scanned)
+        self._check_sum([scanned[name] for name in ACCOUNTS if name in scanned])
+        self._check_appends(scanned)
+        return True
+
+    async def _scan(self, rng: SeededRng) -> dict[str, Document] | None:
+        items = await self._sdk.items(rng, "Scan", {"TableName": NAME})
+        return None if items is None else {name_of(item): item for item in items}
+
+    def _fed_items(self) -> dict[str, Document]:
+        """The bucket also holds the description, receipts and the stream."""
+        items = [json.loads(values[0]) for key, values in self._feed.values.items() if key.startswith(b"i")]
+        return {name_of(item): item for item in items}
+
+    def _check_query(self, index: str, value: Document, found: list[Document], scanned: dict[str, Document]) -> None:
+        partition_key, sort_key = INDEXES[index]
+        wanted = [item for item in scanned.values() if item.get(partition_key) == value and sort_key in item]
+        order = [int(item["n"]["N"]) if sort_key == "n" else item["sk"]["S"] for item in found]
+        if sorted(found, key=name_of) != sorted(wanted, key=name_of) or order != sorted(order):
+            self._table.violated("index", f"{index} has {found} for {value}, and a scan has {wanted}")
+
+    def _check_appends(self, scanned: dict[str, Document]) -> None:
+        counts = Counter([mark["S"] for name in LISTS if name in scanned for mark in scanned[name]["marks"]["L"]])
+        for mark, outcome in self._appends.items():
+            if not (outcome == OK) <= counts[mark] <= (outcome != FAILED):
+                self._table.violated("once", f"the append of {mark} is {outcome}, and was done {counts[mark]} times")

@@ -1,0 +1,136 @@
+"""Sends requests to the real front end and data layer of simulated nodes, without HTTP."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+from quorate.api.dynamodb import service
+from quorate.api.dynamodb.call import Call
+from quorate.api.dynamodb.retries import Retries
+from quorate.core import steps
+from quorate.core.store import Failure
+from quorate.data import feeds
+from quorate.data.database import Database
+from quorate.data.session import Operation, Session
+from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.receipts import Attempt
+from quorate.node.node import Node
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.tables.sdk import Document, FeedPage
+from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
+
+T = TypeVar("T")
+
+TIMEOUTS_MS: Final = (300, 2_000, 15_000)
+"""Of clients. The node goes on with a request that its client has given up."""
+LOST_SHARE: Final = 0.05
+"""Of the replies, while `loses_replies` is set."""
+
+
+class Server(NamedTuple):
+    """Of one life of a node."""
+
+    node: Node
+    database: Database
+    catalog: Catalog
+    retries: Retries
+
+
+class TablePorts:
+    """An `sdk.Link`."""
+
+    def __init__(self, cluster: Cluster, trace: Trace, rng: SeededRng, on_transaction: Callable[[int], None]) -> None:
+        self._cluster = cluster
+        self._trace = trace
+        self._rng = rng
+        self._on_transaction = on_transaction
+        self._servers: dict[int, Server] = {}
+        self._waiting: dict[int, tuple[int, Callable[[None], None]]] = {}
+        """Request → its node, and what ends it."""
+        self._requests = 0
+        self.loses_replies = False
+        cluster.on_death = self._on_death
+
+    async def post(self, rng: SeededRng, headers: Mapping[str, str], request: Document) -> Document | None:
+        target, body, number = headers["X-Amz-Target"], msgspec.json.encode(request), self._any_node(rng)
+
+        async def respond(server: Server) -> bytes:
+            def run(attempt: Attempt | None) -> Operation[service.Reply]:
+                return service.respond(Call(Session(server.database), server.catalog, attempt=attempt), target, body)
+
+            return msgspec.json.encode((await server.retries.once("", headers, body, run)).document)
+
+        if number and target.endswith(("TransactWriteItems", "UpdateItem")):
+            self._on_transaction(number)
+        reply = await self.at(number, rng, f"{target.partition('.')[2]} {body.decode()}", respond)
+        return None if reply is None else msgspec.json.decode(reply, type=Document)
+
+    async def changes(self, rng: SeededRng, bucket: bytes, cursor: str, limit: int) -> FeedPage | None:
+        async def read(session: Session, node: Node) -> FeedPage:
+            page = await feeds.changes(session, node, bucket, cursor, limit)
+            values = [(change.key, [one.value for one in change.result.siblings]) for change in page.changes]
+            return FeedPage(values, page.cursor, page.more)
+
+        return await self.perform(rng, f"changes of {bucket.decode()}", read)
+
+    async def pause(self, delay_ms: float) -> None:
+        await steps.Wait[None](lambda resume: self._after(delay_ms, resume))
+
+    async def perform(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
+        """Run an operation of the data layer at any node. None: it has failed."""
+
+        async def run(server: Server) -> T | Failure:
+            session = Session(server.database)
+            return await session.outcome(operation(session, server.node))
+
+        result = await self.at(self._any_node(rng), rng, what, run)
+        return None if isinstance(result, Failure) else result
+
+    async def at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
+        """None: the node is down, or its reply does not come in time."""
+        machine = self._cluster.machines.get(number)
+        if machine is None or machine.node is None or (process := machine.process) is None:
+            await self.pause(TIMEOUTS_MS[0])
+            return None
+        if number not in self._servers:
+            database = Database(machine.node, machine.clock, process, self._rng.random)
+            self._servers[number] = Server(machine.node, database, Catalog(machine.node), Retries())
+        self._requests += 1
+        server, request = self._servers[number], self._requests
+
+        def start(resume: Callable[[T | None], None]) -> None:
+            def end(result: T | None) -> None:
+                if self._waiting.pop(request, None) is not None:
+                    timeout.cancel()
+                    self._cluster.loop.after_ms(0.01, lambda: resume(result))
+
+            self._waiting[request] = number, end
+            timeout = self._cluster.loop.after_ms(
+                rng.choice(TIMEOUTS_MS[-1:] + TIMEOUTS_MS * self.loses_replies), lambda: end(None)
+            )
+            process.call_soon(lambda: steps.run(run(server), end))
+
+        self._tell(request, KIND_INVOKE, f"c{request} → n{number}  {what}")
+        result = await steps.Wait(start)
+        is_lost = self.loses_replies and rng.chance(LOST_SHARE)
+        self._tell(request, KIND_RESULT, f"n{number} → c{request}  {'(lost) ' * is_lost}{result!r}")
+        return None if is_lost else result
+
+    def _any_node(self, rng: SeededRng) -> int:
+        return rng.choice([number for number, machine in self._cluster.machines.items() if machine.ready] or [0])
+
+    def _after(self, delay_ms: float, resume: Callable[[None], None]) -> None:
+        self._cluster.loop.after_ms(delay_ms, lambda: resume(None))
+
+    def _on_death(self, number: int) -> None:
+        self._servers.pop(number, None)
+        for node, end in list(self._waiting.values()):
+            if node == number:
+                end(None)
+
+    def _tell(self, request: int, kind: int, line: str) -> None:
+        self._trace.event(self._cluster.loop.now_us, -request, kind, line.encode(), lambda: line)

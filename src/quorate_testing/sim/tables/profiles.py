@@ -1,0 +1,74 @@
+"""An always-writable bucket with an index and a change feed. In the end, both must agree with a listing."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from quorate.core.indexes.declarations import FEED, Index, IndexChange
+from quorate.core.store import KeysRequest, PutRequest
+from quorate.data import indexes
+from quorate.data.session import Session
+from quorate.node.node import Node
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.tables.copies import FeedCopy
+from quorate_testing.sim.tables.ports import TablePorts
+from quorate_testing.sim.transactions.dialogue import Table
+
+BUCKET: Final = b"profiles"
+KEYS: Final = [b"k%d" % number for number in range(12)]
+CITIES: Final = ("a", "b", "c")
+DECLARATIONS: Final = IndexChange(BUCKET, create=[Index("city", "city"), FEED])
+
+Values = dict[bytes, list[bytes]]
+
+
+class Profiles:
+    def __init__(self, ports: TablePorts, table: Table) -> None:
+        self._ports = ports
+        self._table = table
+        self.feed = FeedCopy(ports, table, BUCKET)
+
+    async def turn(self, rng: SeededRng) -> None:
+        value = json.dumps({"city": rng.choice(CITIES), "number": next(self._table.numbers)}).encode()
+        key = rng.choice(KEYS)
+        request = PutRequest(BUCKET, key, delete=True) if rng.chance(0.25) else PutRequest(BUCKET, key, value)
+        result = await self._ports.perform(
+            rng, f"put {key!r} {request.value!r}", lambda session, _: session.put(request)
+        )
+        self._table.count(f"put {'failed' if result is None else 'ok'}")
+
+    async def audit(self, rng: SeededRng) -> bool:
+        """False: a read has failed, or the replicas are still converging."""
+        before = await self._ports.perform(rng, "read the profiles", _read_all)
+        if before is None or not await self.feed.read(rng):
+            return False
+        if await self._ports.perform(rng, "read the profiles", _read_all) != before:
+            return False
+        values, hits = before
+        if self.feed.values != values:
+            self._table.violated("feed", f"the copy has {self.feed.values}, and the bucket {values}")
+        for city, found in hits.items():
+            wanted = sorted(key for key in values if any(json.loads(one)["city"] == city for one in values[key]))
+            if found != wanted:
+                self._table.violated("index", f"the index has {found} for {city}, and a listing has {wanted}")
+        return True
+
+
+async def _read_all(session: Session, node: Node) -> tuple[Values, dict[str, list[bytes]]]:
+    """The values by a listing, and the keys of each city by the index."""
+    values: Values = {}
+    hits: dict[str, list[bytes]] = {city: [] for city in CITIES}
+    cursor = None
+    while cursor != "":
+        page = await session.keys(KeysRequest(BUCKET, cursor=cursor or "", values=True))
+        values |= {
+            key: sorted(one.value for one in found.siblings) for key, found in zip(page.keys, page.results, strict=True)
+        }
+        cursor = page.cursor
+    for city in CITIES:
+        cursor = None
+        while cursor != "":
+            page = await indexes.query(session, node, indexes.Query(BUCKET, "city", city.encode(), cursor=cursor or ""))
+            hits[city], cursor = hits[city] + page.keys, page.cursor
+    return values, hits

@@ -1,0 +1,149 @@
+"""One run of the tables workload."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.core import steps
+from quorate.core.indexes.declarations import IndexChange, feed_change
+from quorate.core.keyspace import split_storage_key
+from quorate.core.ports import Space
+from quorate.core.store import Admin, Failure
+from quorate.core.tables.table import DESCRIPTION_KEY
+from quorate.data.session import Operation
+from quorate.node.node import Node
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.kinds import DAYS
+from quorate_testing.sim.faults.scene import Stakes
+from quorate_testing.sim.mixed.operator import Reply, Stuck
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.tables import ledger, profiles
+from quorate_testing.sim.tables.ports import TablePorts
+from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.bursts import Bursts
+from quorate_testing.sim.transactions.dialogue import Table
+from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
+
+PROFILE_SHARE: Final = 0.2
+"""Of the turns."""
+FOLLOW_MS: Final = 300
+AUDIT_INTERVAL_MS: Final = 50
+
+
+class _StoredNames:
+    """All keys on the disks, so that no fault destroys the last copy of an item, a receipt or a stream's page."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        keys = {key for machine in self._cluster.machines.values() for key in machine.disk.keys[Space.DATA]}
+        return (split_storage_key(key)[1:] for key in sorted(keys))
+
+
+class TableLoad(Bursts):
+    def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int) -> None:
+        rng = streams.stream("tables")
+        super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
+        self.ports = TablePorts(cluster, trace, streams.stream("servers"), self._on_transaction)
+        self.ledger = ledger.Ledger(self.ports, self.table, shards=rng.choice((0, 1, 1, 3)))
+        self.profiles = profiles.Profiles(self.ports, self.table)
+        self._follower = streams.stream("follower")
+
+    def _on_transaction(self, number: int) -> None:
+        self.on_transaction(number)
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        return [(ledger.BUCKET, DESCRIPTION_KEY), *[(profiles.BUCKET, key) for key in profiles.KEYS]]
+
+    def stakes(self) -> Stakes:
+        return super().stakes()._replace(register_names=_StoredNames(self._cluster))
+
+    def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        """Each request of the turn chooses its own node."""
+        game = self.profiles if rng.chance(PROFILE_SHARE) else self.ledger
+        self.begin(game.turn(SeededRng(rng.below(1 << 31))), done)
+
+    def touch(self, key: str, rng: SeededRng) -> None:
+        """The retries of clients meet the held keys instead."""
+
+    def begin(self, operation: Operation[Any], done: Callable[[Any], None] = lambda _: None) -> None:
+        def end(result: object) -> None:
+            self.under_way -= 1
+            done(result)
+
+        self.under_way += 1
+        steps.run(operation, end)
+
+    def start(self) -> None:
+        super().start()
+        self.ports.loses_replies = True
+        self._follow()
+
+    def stop(self) -> None:
+        super().stop()
+        self.ports.loses_replies = False
+
+    def _follow(self) -> None:
+        async def read() -> None:
+            await self.ledger.follow(self._follower)
+            await self.profiles.feed.read(self._follower)
+
+        def again(_: object = None) -> None:
+            self._cluster.loop.after_ms(self._follower.exponential(FOLLOW_MS), self._follow)
+
+        if self._issuing and self._resting:
+            again()
+        elif self._issuing:
+            self.begin(read(), again)
+
+
+class TableSimulation(Phases[TableLoad]):
+    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
+        # Streams and cursors expire after a day.
+        faults = tuple(kind for kind in options.faults if kind != DAYS)
+        super().__init__(seed, replace(options, faults=faults), transcript, TableLoad)
+
+    def boot(self) -> None:
+        for number in self.cluster.machines:
+            self.cluster.start(number)
+        self.wait(self._is_steady, "the cluster does not come up")
+        self._insist(self.load.ledger.create, "a healthy cluster does not create the table")
+        for change in (feed_change(ledger.BUCKET, True), profiles.DECLARATIONS):
+            self._declare(change)
+
+    def _declare(self, change: IndexChange) -> None:
+        def give(node: Node, reply: Reply) -> None:
+            node.indexes.change(change, lambda result: reply(result if isinstance(result, Failure) else Admin({})))
+
+        self._operator.order(give)
+        self._await_orders()
+
+    def _schedule(self) -> None:
+        load, at_ms = self.load, 1000 * self.options.seconds * self._rng.random()
+        self.loop.after_ms(at_ms, lambda: load.begin(load.ledger.add_index(self._rng)))
+
+    def _heal(self) -> None:
+        cluster = self.cluster
+        self.wait(lambda: not self.load.under_way, "a request is never answered")
+        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
+        self.wait(lambda: not cluster.copies.hints_left() and not cluster.filling(), "hints or empty stores stay")
+
+    def _judge(self) -> None:
+        self._insist(self.load.ledger.audit, "the table cannot be read")
+        self._insist(self.load.profiles.audit, "the profiles cannot be read")
+        self._check_leftovers()
+
+    def _insist(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
+        """Repeat an operation until it returns true."""
+        limit_us, results = self.loop.now_us + 1000 * LIMIT_MS, list[bool]()
+        while True not in results:
+            if self.loop.now_us > limit_us:
+                raise Stuck(problem)
+            self.loop.run_until(self.loop.now_us + 1000 * AUDIT_INTERVAL_MS * len(results))
+            self.load.begin(attempt(self._rng), results.append)
+            self.wait(lambda: not self.load.under_way, "a request is never answered")

@@ -1,0 +1,73 @@
+"""A client of DynamoDB's API that retries as AWS's clients do, each time at any node.
+
+It does no IO itself, so the simulator and a test on real processes share it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple, Protocol
+
+from quorate_testing.sim.history import FAILED, OK, UNKNOWN
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.dialogue import Answer, Table
+
+Document = dict[str, Any]
+
+ATTEMPTS: Final = 4
+TEMPORARY: Final = ("InternalServerError", "ServiceUnavailable", "ThrottlingException")
+_OF_STREAMS: Final = ("DescribeStream", "GetShardIterator", "GetRecords")
+
+
+class FeedPage(NamedTuple):
+    values: list[tuple[bytes, list[bytes]]]
+    """Each key, with the values of its siblings."""
+    cursor: str
+    more: bool
+
+
+class Link(Protocol):
+    """Each call goes to any node. None: it has failed, or no reply has come in time."""
+
+    async def post(self, rng: SeededRng, headers: Mapping[str, str], request: Document) -> Document | None: ...
+
+    async def changes(self, rng: SeededRng, bucket: bytes, cursor: str, limit: int) -> FeedPage | None: ...
+
+    async def pause(self, delay_ms: float) -> None: ...
+
+
+class Sdk:
+    def __init__(self, link: Link, table: Table) -> None:
+        self._link = link
+        self._table = table
+
+    async def call(self, rng: SeededRng, operation: str, request: Document, expected: str = "") -> Answer:
+        """Any lasting error other than `expected` is a violation. A failed answer has the error's type as its value."""
+        target = f"DynamoDB{'Streams' * (operation in _OF_STREAMS)}_20120810.{operation}"
+        headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": str(next(self._table.numbers))}
+        answer = Answer(FAILED)
+        for attempt in range(1, ATTEMPTS + 1):
+            reply = await self._link.post(rng, headers | {"amz-sdk-request": f"attempt={attempt}"}, request)
+            error = TEMPORARY[0] if reply is None else reply.get("__type", "").rpartition("#")[2]
+            if not error:
+                answer = Answer(OK, reply)
+                break
+            answer = Answer(UNKNOWN if error == TEMPORARY[0] else answer.outcome, error)
+            if error not in TEMPORARY:
+                if error != expected:
+                    self._table.violated("reply", f"{operation} {request} → {reply}")
+                break
+            self._table.count("retries")
+            await self._link.pause(rng.uniform(0, 25 * 2**attempt))
+        self._table.count(f"{operation} {answer.outcome}")
+        return answer
+
+    async def items(self, rng: SeededRng, operation: str, request: Document) -> list[Document] | None:
+        """Of all pages of a query or scan."""
+        found: list[Document] = []
+        while (page := await self.call(rng, operation, request)).ok:
+            found += page.value["Items"]
+            if "LastEvaluatedKey" not in page.value:
+                return found
+            request = request | {"ExclusiveStartKey": page.value["LastEvaluatedKey"]}
+        return None

@@ -1,0 +1,107 @@
+"""Decides when the clients of a simulated cluster take their turns, and at which nodes."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Final
+
+from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.scene import Stakes
+from quorate_testing.sim.history import History
+from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.dialogue import Table
+
+CLIENTS_MIN, CLIENTS_MAX = 3, 8
+TURNS_PER_S: Final = 16
+"""Of all clients together, on average. They come in bursts, so that few transactions meet often."""
+BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
+PATIENCE_MS: Final = 2_000
+"""A client that has waited so long goes on with another connection, and still notes the reply."""
+OVERDUE_MAX: Final = 4
+"""For each client."""
+
+
+class Bursts(ABC):
+    """All clients. A subclass says what a turn is."""
+
+    def __init__(
+        self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, table: Table, rng: SeededRng
+    ) -> None:
+        """`clients`: 0 lets the seed choose."""
+        self._cluster = cluster
+        self._trace = trace
+        self.table = table
+        drawn = CLIENTS_MIN + rng.below(CLIENTS_MAX - CLIENTS_MIN + 1)
+        self._clients = [streams.stream("client", number) for number in range(clients or drawn)]
+        self._burst_ms = rng.choice(BURSTS_MS)
+        self._spread_ms = rng.choice((0.5, 3.0, 15.0))
+        self._issuing = self._resting = False
+        self.under_way = 0
+        self.on_transaction: Callable[[int], None] = lambda number: None
+        """Called with the node to which a client is sending a request on several keys."""
+
+    @abstractmethod
+    def names(self) -> list[tuple[bytes, bytes]]:
+        """(bucket, key) of all keys so far."""
+
+    @abstractmethod
+    def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        """Begin a turn at a node that is ready. It counts in `under_way`."""
+
+    @abstractmethod
+    def touch(self, key: str, rng: SeededRng) -> None:
+        """Write a key without changing its value. That aborts a transaction which holds it for too long."""
+
+    def stakes(self) -> Stakes:
+        return Stakes(History(), dict, self.names(), lambda rng: rng.choice(self.names()))
+
+    def start(self) -> None:
+        self._issuing = True
+        for rng in self._clients:
+            self._think(rng)
+
+    def stop(self) -> None:
+        self._issuing = False
+
+    def rest(self) -> None:
+        self._resting = True
+
+    def resume(self) -> None:
+        self._resting = False
+
+    def quiet(self) -> bool:
+        return self._resting and not self.under_way
+
+    def _think(self, rng: SeededRng) -> None:
+        """Wait for the next turn of this burst, or for the next burst."""
+        turns_per_burst = TURNS_PER_S * self._burst_ms / 1000 / len(self._clients)
+        wait_ms = rng.exponential(self._spread_ms)
+        if not rng.chance(1 - 1 / max(1.0, turns_per_burst)):
+            bursts = int(rng.random() + 1 / min(1.0, turns_per_burst)) - 1
+            wait_ms += self._burst_ms * (1 + bursts) - self._cluster.loop.now_us / 1000 % self._burst_ms
+        self._cluster.loop.after_ms(wait_ms, lambda: self._take_turn(rng))
+
+    def _take_turn(self, rng: SeededRng) -> None:
+        if not self._issuing:
+            return
+        number = self.any_node(rng)
+        if self._resting or not number or self.under_way >= OVERDUE_MAX * len(self._clients):
+            self._cluster.loop.after_ms(self._burst_ms, lambda: self._think(rng))
+            return
+
+        def go_on(_: object = None) -> None:
+            if patience.callback is not None:
+                patience.cancel()
+                self._think(rng)
+
+        patience = self._cluster.loop.after_ms(PATIENCE_MS, lambda: self._think(rng))
+        self.turn(number, rng, go_on)
+
+    def any_node(self, rng: SeededRng) -> int:
+        """One that is ready; 0 if there is none."""
+        return rng.choice([number for number, machine in self._cluster.machines.items() if machine.ready] or [0])
+
+    def _tell(self, client: int, kind: int, line: str) -> None:
+        self._trace.event(self._cluster.loop.now_us, -client, kind, line.encode(), lambda: line)

@@ -1,0 +1,164 @@
+"""The phases of a run whose clients commit transactions: boot, faults, healing, and the last checks."""
+
+from __future__ import annotations
+
+import traceback
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Final, Generic, TypeVar
+
+from quorate_testing.sim.changes import Changes
+from quorate_testing.sim.cluster import Cluster, add_counts, counters_of
+from quorate_testing.sim.faults.kinds import MEMBERSHIP
+from quorate_testing.sim.faults.schedule import Faults
+from quorate_testing.sim.history import Violation
+from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.mixed.operator import Operator, Stuck
+from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.pages import paging
+from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.swarm import choose
+from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.transactions.bursts import Bursts
+from quorate_testing.sim.transactions.deaths import Deaths
+from quorate_testing.sim.transactions.leftovers import leftovers
+from quorate_testing.sim.tuning import Tuning
+
+L = TypeVar("L", bound=Bursts)
+
+LIMIT_MS: Final = 180_000
+"""Of each wait for a cluster without faults."""
+VIOLATIONS_MAX: Final = 20
+
+
+class Phases(ABC, Generic[L]):
+    """The parts of one run, put together from its seed."""
+
+    def __init__(
+        self,
+        seed: int,
+        options: SimOptions,
+        transcript: Callable[[str], None] | None,
+        load: Callable[[Cluster, Streams, Trace, int], L],
+    ) -> None:
+        self.seed, self.options = seed, options
+        streams = Streams(seed)
+        self._rng = streams.stream("run")
+        self._choices = choices = choose(streams, options)
+        self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
+        self.cluster = cluster = Cluster(
+            nodes=choices.nodes,
+            defaults=choices.defaults,
+            loop=self.loop,
+            streams=streams,
+            trace=self.trace,
+            observer=self.observer,
+            options=paging(choices.options_of_nodes, options.small_pages),
+            layout=choices.layout,
+            table=choices.table,
+            level=options.level,
+        )
+        self.load = load(cluster, streams, self.trace, options.clients)
+        self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
+        self._changes = Changes(cluster, self._faults, streams)
+        self._tuning = Tuning(cluster, self._faults, streams, registers=True)
+        self._operator = Operator(cluster)
+        self._deaths = Deaths(self._faults, self.load, streams.stream("deaths"), options.faults)
+        self.load.on_transaction = self._deaths.on_transaction
+        self._violations: list[Violation] = []
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        """(bucket, key) of the keys that clients have used so far."""
+        return self.load.names()
+
+    def found(self) -> list[Violation]:
+        return self.cluster.rings.violations + self.load.table.violations + self._violations
+
+    def run(self) -> Outcome:
+        try:
+            self.boot()
+            self._disturb()
+            self._heal()
+            self._judge()
+        except Stuck as stuck:
+            self._violations.append(Violation("heal", str(stuck)))
+        except Exception as error:
+            frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "quorate" in frame.filename]
+            where = " < ".join(f"{frame.name}:{frame.lineno}" for frame in reversed(frames[-4:]))
+            self._violations.append(Violation("exception", f"{type(error).__name__}: {error} ({where})"))
+        return Outcome(
+            seed=self.seed,
+            trace_hash=self.trace.digest(),
+            events=self.trace.events,
+            virtual_ms=self.loop.now_us // 1000,
+            durability=self.cluster.defaults.durability,
+            operations=dict(sorted(self.load.table.counts.items())),
+            faults=dict(sorted(self._faults.scene.counts.items())),
+            violations=self.found()[:VIOLATIONS_MAX],
+            reached=self._reached(),
+            nodes=self._choices.nodes,
+            occurred=list(self._faults.scene.happened),
+        )
+
+    def _reached(self) -> dict[str, int]:
+        sums = dict(self.cluster.reached)
+        for machine in self.cluster.machines.values():
+            if machine.node is not None:
+                add_counts(sums, counters_of(machine.node))
+        for counts in (self._changes.counts, self._tuning.counts, self._deaths.counts):
+            add_counts(sums, counts)
+        return dict(sorted(sums.items()))
+
+    @abstractmethod
+    def boot(self) -> None:
+        """Start the nodes, and write the first values."""
+
+    @abstractmethod
+    def _schedule(self) -> None:
+        """Plan what an operator does during the faults."""
+
+    @abstractmethod
+    def _heal(self) -> None: ...
+
+    @abstractmethod
+    def _judge(self) -> None: ...
+
+    def _await_orders(self) -> None:
+        try:
+            self.wait(lambda: not self._operator.pending and self._is_steady(), "an order is never done")
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
+
+    def _disturb(self) -> None:
+        self.load.start()
+        self._faults.start()
+        if MEMBERSHIP in self._faults.enabled:
+            self._changes.start()
+        self._tuning.start()
+        self._schedule()
+        self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
+        for part in (self._changes, self._tuning, self.load, self._faults):
+            part.stop()
+
+    def _check_leftovers(self) -> None:
+        try:
+            self.wait(lambda: not leftovers(self.cluster), "")
+        except Stuck:
+            self._violations.append(Violation("intent", f"still stored: {leftovers(self.cluster)[:3]}"))
+
+    def wait(self, condition: Callable[[], bool], problem: str) -> None:
+        """Let time pass until `condition` holds. Raises `Stuck`."""
+        limit_us, step_us = self.loop.now_us + 1000 * LIMIT_MS, 2_000
+        while not condition():
+            if self.loop.now_us > limit_us:
+                raise Stuck(problem)
+            self.loop.run_until(self.loop.now_us + step_us)
+            step_us = min(2 * step_us, 500_000)
+
+    def _is_steady(self) -> bool:
+        cluster = self.cluster
+        if cluster.ring.transition is not None or not cluster.whole():
+            return False
+        nodes = [cluster.machines[number].node for number in cluster.awaited()]
+        return all(node is not None and node.view.version == cluster.ring.version for node in nodes)

@@ -1,0 +1,23 @@
+"""Tables, indexes, streams and change feeds in the simulator."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.run import run
+
+OPTIONS = SimOptions(workload="tables", seconds=6)
+
+
+@pytest.mark.parametrize("seed", [6, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
+def test_a_seed_passes(seed: int) -> None:
+    outcome = run(seed, OPTIONS)
+    assert outcome.violations == []
+    assert outcome.operations["sums checked"] and outcome.operations["feed changes"]
+
+
+@pytest.mark.slow
+def test_a_seed_repeats_exactly() -> None:
+    options = SimOptions(workload="tables", seconds=2, nodes=3, regions=1)
+    assert run(7, options) == run(7, options)
