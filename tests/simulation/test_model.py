@@ -117,9 +117,15 @@ STORIES = {
     ),
     "an unknown write cannot undo a later one": (
         "none",
-        ["1 1-2: SET a → ?", "1 3-4: SET b → 'OK'", "2 5-6: GET"],
+        ["1 1-2: SET a → ?", "1 1003-1004: SET b → 'OK'", "2 1005-1006: GET"],
         ["'b'"],
         ["'a'"],
+    ),
+    "an unknown write can arrive until its time limit": (
+        "none",
+        ["1 1-2: INCRBY 1 → ?", "1 3-4: SET 10 → 'OK'", "2 5-6: GET"],
+        ["'10'", "'11'"],
+        ["'1'", "'12'"],
     ),
     "conflicts=none is linearizable across regions": (
         "none",

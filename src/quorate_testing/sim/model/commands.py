@@ -278,7 +278,7 @@ def _contexts(step: Step, key: Key, words: list[str]) -> object:
             if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"], True):
                 return _rows(step, key)
             if "CTX" in options and step.conflicts == "siblings":
-                key.clear(_context(step, options["CTX"])[0].__contains__)
+                key.clear(_covered(step, key, options["CTX"]).__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
                 puts = {fact.write for fact in key.all if is_text(fact)}
                 key.clear(lambda fact: fact.write in puts or fact in _context(step, options["CTX"])[0])
@@ -300,6 +300,13 @@ def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
     """All facts that the read saw, and those of them that had not expired."""
     nothing: tuple[frozenset[Fact], frozenset[Fact]] = frozenset(), frozenset()
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
+
+
+def _covered(step: Step, key: Key, name: str) -> frozenset[Fact]:
+    """With `conflicts=none`, any change of a string is a new version, which an earlier context does not cover."""
+    seen = _context(step, name)[0]
+    rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
+    return frozenset() if rewritten and key.choose.maybe() else seen
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:

@@ -37,6 +37,8 @@ class Step:
     write: int
     now: Moment
     conflicts: str
+    had_conditions: bool
+    """The bucket had `conflicts=none` in this round."""
     ttls_ms: dict[str, int]
     """For each key, the `ttl` of its bucket."""
     alone: bool

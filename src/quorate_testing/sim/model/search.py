@@ -28,6 +28,8 @@ ATTEMPTS_MAX: Final = 60
 """Then the search gives up on the key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
 """In one operation."""
+TIME_LIMIT_US: Final = 1_000_000
+"""A forwarded request can be on its way for this long, even if its sender has died."""
 KEEP_LATEST: Final = "KEEP-LATEST"
 """Not a command: stands for a change of `conflicts`."""
 
@@ -91,10 +93,10 @@ def must_see(first: Operation, second: Operation) -> bool:
     if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
     if first.decided and not first.known:
-        # It may take effect until another write of the key succeeds, or the bucket has changed.
-        return (
-            _replaces_all(second) if second.decided else first.round < second.round and "none" not in second.conflicts
-        )
+        # It may take effect until another write succeeds after its time limit, or the bucket has changed.
+        if second.decided:
+            return _replaces_all(second) and first.began_us + TIME_LIMIT_US <= second.began_us
+        return first.round < second.round and "none" not in second.conflicts
     if first.round < second.round or (first.decided and second.decided):
         return True
     acknowledged = first.known and second.known and not first.reads_only
@@ -340,6 +342,7 @@ class _Search:
             write=number * COMMANDS_MAX,
             now=operation.clock,
             conflicts=choose.one_of(operation.conflicts),
+            had_conditions="none" in operation.conflicts,
             ttls_ms=operation.ttls_ms,
             alone=alone,
             unfinished=not operation.known,
