@@ -18,8 +18,11 @@ from quorate.node.transactions.recovery import Recovery
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.transactions import run
 
 CALM: Final = SimOptions(workload="transactions", seconds=4, clients=8, faults=())
+WIDE: Final = SimOptions(workload="transactions", seconds=2.5, nodes=7, clients=16, faults=())
+"""Keys with different replicas are copied at different moments."""
 STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
 PAUSED: Final = SimOptions(workload="transactions", seconds=10, nodes=7, faults=("pause",))
 WHY: Final = "only this workload has transactions"
@@ -124,7 +127,8 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
     genuine = patches.replace(intents, "restored", restored)
 
 
-@mutant("Transactions go on while the nodes copy their stores.", ("backup",), CALM, WHY)
+@mutant("Transactions go on while the nodes copy their stores.", ("backup",), WIDE, WHY)
 def a_backup_does_not_pause_transactions(patches: Patches) -> None:
+    patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a commit between two copies, so every seed takes one.
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
     patches.replace(BackupPause, "freeze", lambda self: None)
