@@ -33,9 +33,9 @@ ENVIRONMENT = {
 STRICTER = re.compile(
     "when choosing to get|ALL_PROJECTED_ATTRIBUTES can be used only|ConditionalOperator cannot be used"
     "|is not valid for .* AttributeValue type|operator or function: ([<>]=?|BETWEEN), operand type"
-    "|ReturnValues can only be|List index is not within"
+    "|ReturnValues can only be|List index is not within|does not project one or more filter attributes"
 )
-"""Refusals that follow AWS's documentation, where both others may accept the request."""
+"""Refusals that follow AWS's documentation or service, where both others may accept the request."""
 
 
 def program(name: str) -> list[Any]:
