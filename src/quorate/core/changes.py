@@ -88,7 +88,9 @@ Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 def writes_stream(changes: tuple[Change, ...]) -> bool:
     """True if these changes are for a stream. Only a `CLEAR` can come before its cells."""
-    return bool(changes) and STREAM in (changes[0].name[:1], changes[min(1, len(changes) - 1)].name[:1])
+    if len(changes) > 1 and changes[1].name.startswith(STREAM):
+        return True
+    return len(changes) > 0 and changes[0].name.startswith(STREAM)
 
 
 def is_long(changes: tuple[Change, ...]) -> bool:
@@ -122,7 +124,7 @@ def _is_possible(change: Change) -> bool:
     if kind == SORTED_SET:
         return isinstance(value, bytes) and len(value) == 8 and not isnan(score_in(value))
     if change.action == ADD:
-        return kind in (COUNTER, HASH) and isinstance(value, int | float)
+        return kind in (COUNTER, HASH) and isinstance(value, (int, float))
     if kind == EXPIRY:
         return isinstance(value, int)
     return value is None if kind == SET else kind in (HASH, HYPERLOGLOG, LIST, STREAM) and isinstance(value, bytes)

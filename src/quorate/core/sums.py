@@ -66,12 +66,10 @@ def run_of(cell: Cell) -> Run:
 
 def mark_cells(cells: Cells) -> Cells:
     """The cells that hold marks."""
-    at = 0
-    while at < len(cells) and not cells[at].name:
-        at += 1
-    if at == len(cells) or cells[at].name >= EXPIRY:
-        return ()
-    return cells[at : bisect_left(cells, EXPIRY, key=_name)]
+    for at in range(len(cells)):
+        if name := cells[at].name:
+            return () if name >= EXPIRY else cells[at : bisect_left(cells, EXPIRY, key=_name)]
+    return ()
 
 
 def marks_in(cells: Cells) -> list[Mark]:

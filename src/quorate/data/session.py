@@ -228,9 +228,9 @@ def _size_of_request(request: PutRequest) -> int:
 
 
 def _checked(result: T | Failure) -> T:
-    if isinstance(result, Failure):
+    if type(result) is Failure:  # `isinstance` is slow when the answer is no.
         raise Failed(result)
-    return result
+    return result  # type: ignore[return-value]
 
 
 def _may_have_changed(request: PutRequest, result: PutResult) -> bool:

@@ -222,7 +222,7 @@ class CellEvent:
             kept.append(ended)
         if lives and self.sets_lifetime:
             kept.append(self.cell(EXPIRY, Lifetime(self.since, self.expiry_ms, True)))
-        return sorted(kept, key=place_of)
+        return sorted(kept, key=place_of) if len(kept) > 1 else kept
 
     def _is_level_1_rest(self) -> bool:
         """Does a string live on after its cells of level 1 have expired?"""
@@ -246,7 +246,7 @@ class CellEvent:
         new = list(self.seen_marks)
         if self.cleared:
             new += marks_for(cells)
-        else:
+        elif self.reset_names:
             for name in sorted(self.reset_names):
                 new += marks_for(cells_of(cells, name))
         if self.sets_lifetime and self.expiry_ms:

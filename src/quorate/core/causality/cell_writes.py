@@ -5,7 +5,6 @@ Writes of one key that wait for each other are applied one after the other, and 
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from decimal import Decimal
 from math import isinf, isnan
 from operator import attrgetter
@@ -159,10 +158,11 @@ class CellWrite:
             return self._cells
         cells: list[Cell] = []
         at = 0
-        for name in sorted(self._written):
-            begin = bisect_left(self._cells, name, at, key=_name)
+        for name in sorted(self._written) if len(self._written) > 1 else list(self._written):
+            begin = read.index_of_name(self._cells, name)
             cells += self._cells[at:begin]
-            cells += sorted(self._written[name], key=place_of)
+            written = self._written[name]
+            cells += sorted(written, key=place_of) if len(written) > 1 else written
             at = begin
             while at < len(self._cells) and self._cells[at].name == name:
                 at += 1
@@ -250,7 +250,7 @@ class CellWrite:
         """Add to this actor's own sum in the cell."""
         if name[:1] == read.SORTED_SET:
             return self._add_to_score(name, cells, read.score_in(amount))
-        assert isinstance(amount, int | float)
+        assert isinstance(amount, (int, float))
         own = self._own_sum(cells)
         number = self._sum(name, cells, amount)
         if name == read.COUNTER and not self.event.merges and self._string() is not None:
@@ -426,7 +426,7 @@ class CellWrite:
         """A write that only makes a collection smaller is always taken."""
         added, added_bytes = self._growth
         self._room = (self._room[0] - added, self._room[1] - added_bytes)
-        if not added_bytes or min(self._room) >= 0:
+        if not added_bytes or min(self._room[0], self._room[1]) >= 0:
             return
         cells = self._now()
         size_bytes = sum(map(len, map(_name, cells))) + _CELL_BYTES * len(cells)

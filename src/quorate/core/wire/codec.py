@@ -22,6 +22,7 @@ from quorate.core.limits import (
     PEER_OUTPUT_BYTES_MAX,
 )
 from quorate.core.messages import (
+    Edit,
     FarWrite,
     ForwardPut,
     ForwardReply,
@@ -99,7 +100,7 @@ def weigh(message: Message) -> int:
         known: Any = message
         return LIGHT_BYTES + len(known.body) if has_body else LIGHT_BYTES
     if type(message) is PartialWrite:
-        return LIGHT_BYTES + sum([_EDIT_BYTES + len(edit[2]) for edit in message.edits])
+        return LIGHT_BYTES + _weigh_edits(message.edits)
     if type(message) is ForwardPut:
         request = message.request
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
@@ -116,6 +117,10 @@ def weigh(message: Message) -> int:
             cells_bytes = len(encode_messages(message))
         return LIGHT_BYTES * (1 + len(siblings)) + 18 * len(clock) + values_bytes + cells_bytes
     return LIGHT_BYTES + len(encode_messages(message))
+
+
+def _weigh_edits(edits: tuple[Edit, ...]) -> int:
+    return sum(_EDIT_BYTES + len(edit[2]) for edit in edits)
 
 
 def _weigh_cells(cells: Sequence[Change] | Sequence[Cell]) -> int:

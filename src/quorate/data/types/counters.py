@@ -12,5 +12,5 @@ from quorate.data.types import cells
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
     """Returns the sum: an integer if `amount` is one, otherwise decimal text."""
     total = await cells.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
-    assert isinstance(total, int | bytes)
+    assert isinstance(total, (int, bytes))
     return total

@@ -82,7 +82,9 @@ class CellOperation:
         self._done = done
         self._pages = coordinator.storage.pages.of(key)
         self._push: PagesPush | None = None
-        self._ends_ms = max([one.ends_ms for one in requests])
+        self._ends_ms = requests[0].ends_ms
+        for one in requests:
+            self._ends_ms = max(self._ends_ms, one.ends_ms)
         self._first: FirstEvent | None = None
         """An event that was sent without a read, and that a second round can complete."""
         self._held: list[Record] = []
@@ -119,7 +121,7 @@ class CellOperation:
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
         plan = coordinator.plan(bucket, placement, self._w(), strict)
-        if isinstance(plan, Failure):
+        if not isinstance(plan, PutPlan):
             self._fail(plan)
             return
         has_read = self._settled or self._read_failure is not None
@@ -299,7 +301,8 @@ class CellOperation:
         return coordinator.storage.new_versions.change_cells(found, changes, rules, paging, size_bytes)
 
     def _with_stored_pages(self, record: Record) -> Record:
-        self._push = self._coordinator.storage.pages.commit(self._pages, record)
+        has_pages = is_paged(record) or bool(self._pages.shown)
+        self._push = self._coordinator.storage.pages.commit(self._pages, record) if has_pages else None
         return record
 
     def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
@@ -325,7 +328,9 @@ class CellOperation:
     def _note(self, replies: list[Reply]) -> bool:
         """Give each request its outcome. Was any refused?"""
         any_refused = False
-        for one, reply in zip(self._requests, replies, strict=True):
+        assert len(replies) == len(self._requests)
+        for place, reply in enumerate(replies):
+            one = self._requests[place]
             if isinstance(reply, CallerError):
                 one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
                 any_refused = True
@@ -344,10 +349,10 @@ class CellOperation:
         return True
 
     def _on_put(self, result: PutResult | Failure) -> None:
-        if isinstance(result, Failure):
-            self._fail(result)
-        else:
+        if isinstance(result, PutResult):
             self._answer(result)
+        else:
+            self._fail(result)
 
     def _on_contested(self, contested: list[Contested]) -> None:
         """W nodes hold it, and some of them knew more than this node did."""
@@ -418,9 +423,9 @@ class CellOperation:
         try:
             for one in requests:
                 outcome = one.outcome
-                if isinstance(result, Failure):
+                if not isinstance(result, PutResult):
                     one.answer(result)
-                elif isinstance(outcome, Failure):
+                elif type(outcome) is Failure:
                     one.answer(outcome)
                 else:
                     one.answer(PutResult(result.context, result.siblings, outcome))

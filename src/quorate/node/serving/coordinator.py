@@ -185,7 +185,8 @@ class Coordinator:
                 traffic.sample(request.bucket, request.key, False)
         if self.view.has_bucket_generations:
             request = self.live_buckets.of_get(request)
-        bucket = self.view.bucket(request.bucket)
+        name, own_key = request.bucket, request.key
+        bucket = self.view.bucket(name)
         r = request.r or bucket.r
         refusal = self._refusal("r", r, bucket.n)
         timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms)
@@ -194,9 +195,9 @@ class Coordinator:
             return
         if bucket.serialised and r < bucket.r:
             r = bucket.r  # Fewer may have missed the last write.
-        partition, placement = self.place(bucket, request.bucket, request.key)
+        partition, placement = self.place(bucket, name, own_key)
         if placement.coordinates:
-            key = storage_key(partition, request.bucket, request.key)
+            key = storage_key(partition, name, own_key)
             if bucket.serialised and (placement.sides or key in self.queues.waiting):
                 self.settle(key, timeout_ms, bool(remaining_ms), reply)
                 return
@@ -281,7 +282,8 @@ class Coordinator:
             self._put(live[0], live[1], remaining_ms, caught_up)
 
     def _put(self, request: PutRequest, reply: PutReply, remaining_ms: int, caught_up: bool) -> None:
-        bucket = self.view.bucket(request.bucket)
+        name, key, changes = request.bucket, request.key, request.changes
+        bucket = self.view.bucket(name)
         w = request.w or bucket.w
         refusal = self._refusal("w", w, bucket.n_max)
         if self.write_holds.until_ms:
@@ -307,16 +309,16 @@ class Coordinator:
         timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes, len(request.changes))
         if request.changes and not remaining_ms and may_wait(request):
             reply = self.claims.asking_again(request, timeout_ms, reply)
-        partition, placement = self.place(bucket, request.bucket, request.key)
+        partition, placement = self.place(bucket, name, key)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (
             partition in self.filling.held_back or (request.context is None and not remaining_ms)
         )
-        in_turn = bool(request.changes) or bucket.serialised
+        in_turn = bool(changes) or bucket.serialised
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
             elsewhere = self._is_for_another(request, placement)
         if placement.coordinates and not self.fence.reason and not elsewhere:
-            self.load.traffic.note_write(partition, request.bucket, request.key, size_bytes, bool(request.changes))
+            self.load.traffic.note_write(partition, name, key, size_bytes, bool(changes))
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
@@ -406,15 +408,15 @@ class Coordinator:
         first: FirstRound | None = None,
         caught_up: bool = False,
     ) -> None:
-        key = storage_key(partition, request.bucket, request.key)
-        if request.changes and self.claims.intercepts(key, request, w, timeout_ms, reply):
+        key, changes = storage_key(partition, request.bucket, request.key), request.changes
+        if changes and self.claims.intercepts(key, request, w, timeout_ms, reply):
             return
         witnesses = None
-        if request.delete or request.changes or request.ttl_ms > 0 or request.expiry_ms:
+        if changes or request.delete or request.ttl_ms > 0 or request.expiry_ms:
             witnesses = self.witnesses(request, bucket, placement, key, w)
         if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(self)):
             reply(self.lacks_replica(placement))
-        elif request.changes or bucket.serialised:
+        elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif (request.repeated or _has_marks(request)) and not caught_up and repeats.needs_read(request, placement):
             then = partial(self._put_caught_up, request, reply)
@@ -437,7 +439,7 @@ class Coordinator:
         """Write a value or a tombstone in an always-writable bucket."""
         strict = bucket.is_strict(placement) or request.strict
         plan = self.plan(bucket, placement, w, strict)
-        if isinstance(plan, Failure):
+        if not isinstance(plan, PutPlan):
             reply(plan)
             return
         try:
@@ -446,7 +448,7 @@ class Coordinator:
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
-            if isinstance(earlier, Failure):
+            if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return
             result, body, marker, previous_digest, replaces_all = earlier or self._paged_puts.coordinate(

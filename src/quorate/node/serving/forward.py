@@ -77,7 +77,7 @@ class ForwardOperation:
         self.reply = reply
         # A replica itself hands it on while it is fenced, or being filled: never to itself.
         waited_for = placement.others
-        if isinstance(request, GetRequest):
+        if not isinstance(request, PutRequest):
             candidates = coordinator.peers.nearest_first(placement.others, coordinator.peers.requests.next_turn())
         else:
             candidates = list(placement.others) if is_claim(request) else coordinator.peers.in_order(placement.others)
@@ -110,12 +110,16 @@ class ForwardOperation:
             return
         coordinator = self.coordinator
         result = message.result
-        if isinstance(result, PutResult if isinstance(self.request, GetRequest) else GetResult):
+        is_done = type(result) is (GetResult if type(self.request) is GetRequest else PutResult)
+        if not is_done and type(result) is not Failure:
             raise PeerError(f"the answer to a {type(self.request).__name__} was a {type(result).__name__}")
         if self.patience_ms or self.placement.spans_regions:
             coordinator.peers.detector.on_result(member)
         else:
             coordinator.peers.detector.on_answer(member, coordinator.ports.clock.monotonic_ms() - self.sent_ms)
+        if is_done:
+            self._finish(result)
+            return
         if isinstance(result, Failure) and result.kind == "stale":
             # It did nothing, and goes by a newer ring, in which others coordinate.
             if self._may_be_repeated():
@@ -238,9 +242,9 @@ class ForwardOperation:
             self.target = self.candidates.pop(0)
             request = self.request
             message = (
-                ForwardGet(self.id, remaining_ms, version, request)
-                if isinstance(request, GetRequest)
-                else ForwardPut(self.id, remaining_ms, version, request)
+                ForwardPut(self.id, remaining_ms, version, request)
+                if isinstance(request, PutRequest)
+                else ForwardGet(self.id, remaining_ms, version, request)
             )
             if coordinator.ports.transport.send(self.target, message):
                 self.sent_ms = coordinator.ports.clock.monotonic_ms()

@@ -146,9 +146,8 @@ class GetOperation(GetTally):
         if verdict == FAIL:
             self._fail()
             return
-        self.id = coordinator.peers.requests.open(
-            self, min(coordinator.load.read_latency.estimate_ms, coordinator.ports.options.retry_ms, self.timeout_ms)
-        )
+        hedge_ms = min(coordinator.load.read_latency.estimate_ms, coordinator.ports.options.retry_ms)
+        self.id = coordinator.peers.requests.open(self, min(hedge_ms, float(self.timeout_ms)))
         awaited = list(self.awaited)
         if verdict == ASK_ANOTHER:
             self._act(ASK_ANOTHER)

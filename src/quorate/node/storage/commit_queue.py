@@ -100,7 +100,7 @@ class CommitQueue:
         Rejected: to let the read wait for the turn's batch, which is one batch fewer, and two ways for every
         read to go on. Raises `StorageError`.
         """
-        if key in self._queued:
+        if self._queued and key in self._queued:
             self._write_now()
 
     def write_hint_if_queued(self, key: bytes) -> None:
