@@ -1,4 +1,4 @@
-"""One bucket is deleted. Another is loaded, swapped in and rolled back while clients read it.
+"""A bucket is loaded, swapped and rolled back while clients read it, and then deleted.
 
     python benchmarks/bucket_generations.py [--keys 1000000] [--prefixes 100000] [--nodes 3]
 
@@ -38,8 +38,8 @@ def main() -> None:
         folder = Path(name)
         files = [write_rows(folder / f"{edition}.jsonl", options.keys, edition) for edition in (1, 2)]
         with running(folder / "nodes", options.nodes) as nodes:
-            delete(nodes, files[0])
             swap_under_reads(nodes, files, options.keys, options.nodes)
+            delete(nodes, options.keys)
             list_prefixes(nodes, options.prefixes)
 
 
@@ -57,12 +57,12 @@ def bucket(nodes: Nodes, *arguments: object) -> tuple[Any, float]:
     return json.loads(done.stdout), time.monotonic() - began
 
 
-def delete(nodes: Nodes, file: Path) -> None:
-    rows = bucket(nodes, "load", "doomed", file, "--key", "id")[0]["rows"]
+def delete(nodes: Nodes, keys: int) -> None:
+    bucket(nodes, "set", "prices", "read_only=false")
     listed, seconds = bucket(nodes, "list")
-    say(f"{rows} keys are estimated as {listed['doomed']['keys']} in {seconds:.2f} s")
-    say(f"deleted them in {bucket(nodes, 'delete', 'doomed', '--yes')[1]:.2f} s")
-    if "doomed" in bucket(nodes, "list")[0]:
+    say(f"{keys} keys are estimated as {listed['prices']['keys']} in {seconds:.2f} s")
+    say(f"deleted them in {bucket(nodes, 'delete', 'prices', '--yes')[1]:.2f} s")
+    if "prices" in bucket(nodes, "list")[0]:
         raise SystemExit("the deleted bucket is still listed")
 
 
