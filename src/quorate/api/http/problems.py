@@ -119,7 +119,8 @@ def of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
         case "unknown":
             return Problem(
                 "outcome-unknown",
-                f"{failure.message}; read the key, or repeat the request unchanged if it had a Quorate-Operation",
+                f"{failure.message}; read the key, or if the request had a Quorate-Operation, repeat it with a "
+                "Quorate-Retry-Age",
                 outcome="unknown",
                 missing=missing,
             )

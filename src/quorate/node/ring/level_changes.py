@@ -67,7 +67,7 @@ class LevelChanges:
         level = min(FEATURE_LEVEL_MAX, *filter(None, supported.values()))
         if level <= view.metadata.level:
             older = ", ".join(name for name, found in supported.items() if found == level)
-            return Failure("caller", f"feature level {level} is the highest that {older} can use. Upgrade it first")
+            return Failure("caller", f"upgrade {older} first: the version there supports only feature level {level}")
 
         def raised(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.transition is not None or present.ring.members != asked:
