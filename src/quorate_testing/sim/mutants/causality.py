@@ -162,10 +162,10 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
 
 @mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
-    def context_after(record: Record, seen: Any, own: Any, key_hash: int) -> Any:
+    def put_context(record: Record, seen: Any, own: Any, key_hash: int) -> Any:
         return dotted_version_vectors.context_of(record, key_hash)
 
-    patches.replace(new_versions, "context_after", context_after)
+    patches.replace(new_versions, "put_context", put_context)
 
 
 @mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"))

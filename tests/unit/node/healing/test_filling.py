@@ -388,6 +388,7 @@ def test_a_record_that_fails_to_be_read_here_does_hold_it_back(monkeypatch: pyte
 
     with monkeypatch.context() as patch:
         patch.setattr(commits, "_engine_get", fails)
+        patch.setattr(cluster.engines[3], "get_many", lambda space, keys: [fails(space, key) for key in keys])
         cluster.world.run(10_000)
         assert list(cluster.nodes[3].filling.partitions) == [failing[0] << 8 | failing[1]]
     until_filled(cluster, 3)
