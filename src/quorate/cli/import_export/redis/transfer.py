@@ -19,6 +19,8 @@ from quorate.core.limits import MIB
 
 WRITE_BYTES_MAX = 2 * MIB
 WRITE_COMMANDS_MAX = 512
+KEY_WORDS_MAX = 1_000
+"""Of the commands on one key that are sent together. They wait for each other at the node, within one time limit."""
 ESTIMATED_EXPIRY_ERROR_MS = 2_000
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
 T = TypeVar("T")
@@ -170,12 +172,15 @@ class _Writes:
         self.failure: Unavailable | None = None
 
     def add(self, key: bytes, commands: Iterable[Command]) -> None:
+        words = 0
         try:
             for command in commands:
                 self._queue.append((key, command))
                 self._bytes += sum(map(len, command))
-                if self._bytes >= WRITE_BYTES_MAX or len(self._queue) >= WRITE_COMMANDS_MAX:
+                words += len(command)
+                if self._bytes >= WRITE_BYTES_MAX or len(self._queue) >= WRITE_COMMANDS_MAX or words >= KEY_WORDS_MAX:
                     self.flush()
+                    words = 0
                 if key in self._failed:
                     return
         except KeyRefused as error:

@@ -1,0 +1,27 @@
+"""The import from Redis sends many small keys together, and a large key in parts."""
+
+from __future__ import annotations
+
+from quorate.cli.import_export.redis.servers import Server
+from quorate.cli.import_export.redis.transfer import KEY_WORDS_MAX, _Writes
+
+
+class Recorder(Server):
+    def __init__(self):
+        self.pipelines = []
+
+    def each(self, commands, window_bytes=0):
+        self.pipelines.append(list(commands))
+        return iter([1] * len(self.pipelines[-1]))
+
+
+def test_the_writes_of_a_large_key_do_not_all_wait_at_the_node():
+    target = Recorder()
+    writes = _Writes(target)
+    page = (b"SADD", b"large", *[b"member"] * KEY_WORDS_MAX)
+    writes.add(b"large", [page] * 5)
+    for number in range(100):
+        writes.add(b"%d" % number, [(b"SADD", b"%d" % number, *[b"member"] * 20)])
+    writes.flush()
+    assert [len(pipeline) for pipeline in target.pipelines] == [1, 1, 1, 1, 1, 100]
+    assert len(writes.stored) == 101
