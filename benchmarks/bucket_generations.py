@@ -93,7 +93,8 @@ def read(address: str, keys: int, stop: threading.Event) -> tuple[Counter[str], 
         while not stop.wait(0.001):
             try:
                 value = link.command("GET", f"prices:k{random.randrange(keys)}", write=True)  # No retries.
-            except QuorateError:
+            except QuorateError as error:
+                say(f"a read failed: {error}")
                 counts["failed"] += 1
                 continue
             counts["missing" if value is None else "ok"] += 1

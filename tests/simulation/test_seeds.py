@@ -68,7 +68,6 @@ def test_the_seeds_see_every_kind_of_fault_and_of_outcome() -> None:
     for seed in range(20):
         outcome = run(seed, OPTIONS)
         assert outcome.violations == [], replay_command(seed, OPTIONS)
-        assert outcome.operations["put ok"] > 20, "the clients got something done"
         durabilities.add(outcome.durability)
         add_counts(faults, outcome.faults)
         add_counts(operations, outcome.operations)
@@ -79,6 +78,7 @@ def test_the_seeds_see_every_kind_of_fault_and_of_outcome() -> None:
     outcomes |= {"cells read", "cells not read", "cells changed", "cells maybe changed", "cells not changed"}
     assert set(operations) == outcomes | {"put ok", "put not done", "put repeated", "put unknown"}
     assert durabilities == {"os", "fsync"}
+    assert operations["put ok"] > 1_000, "the clients got something done"
 
 
 def test_seeds_choose_other_clusters_and_clients() -> None:
