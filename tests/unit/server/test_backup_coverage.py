@@ -7,7 +7,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from quorate.core.buckets import BucketSettings, BucketTable
+from quorate.core.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.core.ports import Space
 from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.store import PutResult
@@ -116,3 +116,11 @@ def test_parts_from_before_and_after_a_bucket_left_conflicts_none_do_not_fit(buc
         rings.append(cluster.nodes[1].view.metadata)
     assert not straddles_conversion(rings[:3])
     assert straddles_conversion(rings[2:])
+
+
+def test_a_deciding_region_with_one_node_is_needed() -> None:
+    """It decides writes alone, whatever the bucket's w. The other regions only have copies."""
+    defaults = BucketProperties(conflicts="none", strict=True)
+    known = SmallCluster(3, regions=["eu", "us", "us"], defaults=defaults).nodes[1].view.metadata
+    assert uncovered_partitions(known, dict.fromkeys([1, 2, 3], ())) == 0
+    assert uncovered_partitions(known, dict.fromkeys([2, 3], ())) == PARTITIONS

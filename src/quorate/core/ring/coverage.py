@@ -68,7 +68,10 @@ def _uncovered(
     def covered(partition: int) -> bool:
         for quorum in replicated:
             replicas = placements.of(partition, quorum.scheme).sides[0]
-            if sum(partition in copies.get(number, everything) for number in replicas) >= quorum.before.w:
+            w = quorum.before.w
+            if len(replicas) < quorum.before.n:  # In a small region, a majority of its replicas decides.
+                w = min(w, len(replicas) // 2 + 1)
+            if sum(partition in copies.get(number, everything) for number in replicas) >= w:
                 return False
         return True
 
