@@ -62,8 +62,8 @@ def delete(nodes: Nodes, keys: int) -> None:
     listed, seconds = bucket(nodes, "list")
     say(f"{keys} keys are estimated as {listed['prices']['keys']} in {seconds:.2f} s")
     say(f"deleted them in {bucket(nodes, 'delete', 'prices', '--yes')[1]:.2f} s")
-    if "prices" in bucket(nodes, "list")[0]:
-        raise SystemExit("the deleted bucket is still listed")
+    if bucket(nodes, "list")[0]["prices"]["keys"]:  # It stays listed, because it has properties.
+        raise SystemExit("the deleted bucket still has keys")
 
 
 def swap_under_reads(nodes: Nodes, files: list[Path], keys: int, readers: int) -> None:
