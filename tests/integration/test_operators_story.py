@@ -86,7 +86,7 @@ def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
         hosts.start(host, "install.md", "quorate start --data /var/lib/quorate --peers h1:7601,h2:7601,h3:7601")
     for host in (1, 2, 3):
         hosts.nodes[host].wait_connected({f"h{other}" for other in (1, 2, 3) if other != host})
-    hosts.run("install.md", "quorate status --node h1:7401")
+    hosts.run("install.md", "quorate status")
 
     hosts.start(4, "membership.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
     hosts.nodes[4].wait_for("waiting")
@@ -105,4 +105,4 @@ def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
     hosts.start(5, "membership.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
     hosts.nodes[5].wait_for("waiting")
     hosts.run("failures.md", "quorate replace n3 --by n4 --stopped", n4="n5")
-    assert "h3" not in hosts.run("install.md", "quorate status --node h1:7401")
+    assert "h3" not in hosts.run("install.md", "quorate status")
