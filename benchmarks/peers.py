@@ -4,22 +4,24 @@
 
 The first run installs the other stores in ~/.cache/quorate-peers, and needs Go 1.26, Java 17, Maven and micromamba.
 
-All clusters start first, one after the other, and stay up. In each round, one load generator (`peers/load.go`) sends
-puts and then gets to each store, while the others are idle. Before each phase, the script waits until no store works in
-the background. The table has the medians of the rounds.
+All clusters start first, one after the other, and stay up. Cassandra is warmed until its rate is level. Each store then
+runs with each node pinned to one core if that makes its puts faster. In each round, one load generator
+(`peers/load.go`) sends puts and then gets to each store, while the others are idle. Before each phase, the script waits
+until no store works in the background. The table has the medians of the rounds.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import statistics
 import subprocess
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -61,6 +63,10 @@ CONTENDERS: Final = (
 )
 IDLE_CORES: Final = 0.2
 IDLE_WAIT_S: Final = 5
+WINDOW_S: Final = 15
+LEVEL_WINDOWS: Final = 3
+LEVEL_GAIN: Final = 1.05
+"""A rate is level when the median of the last windows is less than this multiple of the median of those before."""
 
 
 def main() -> None:
@@ -71,7 +77,7 @@ def main() -> None:
     parser.add_argument("--concurrency", type=int, nargs="+", default=[64, 1], help="requests in flight")
     parser.add_argument("--value-bytes", type=int, default=1_000)
     parser.add_argument("--keys", type=int, default=20_000)
-    parser.add_argument("--java-warm-up", type=float, default=30, help="seconds of puts and of gets before the rounds")
+    parser.add_argument("--java-warm-up", type=float, default=360, help="the most seconds of puts, and of gets")
     parser.add_argument("--install", action="store_true", help="only install the other stores")
     options = parser.parse_args()
     install()
@@ -104,8 +110,10 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
     for each in contenders:
         load(each, clusters[each.store], "fill", **sizes)
         if each.store == "cassandra":
-            for phase in each.phases:
-                load(each, clusters[each.store], phase, seconds=options.java_warm_up, **sizes)
+            warm_up(each, clusters[each.store], options.java_warm_up, sizes)
+    for store, cluster in clusters.items():
+        wait_until_idle(clusters)
+        pin_if_faster(Contender(store, store), cluster, options.seconds, sizes)
     found: Found = defaultdict(lambda: defaultdict(list))
     for number in range(1, options.rounds + 1):
         for concurrency in options.concurrency:
@@ -117,6 +125,43 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
                     say(f"round {number}  {each.title:28} {concurrency:3} in flight  {json.dumps(result)}")
                     found[phase, concurrency][each.title].append(result)
     return found
+
+
+def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: dict[str, int]) -> None:
+    """Send puts and gets in turn until both rates are level: Java compiles the code while it runs."""
+    rates: dict[str, list[float]] = {phase: [] for phase in contender.phases}
+    for _ in range(int(seconds_max / WINDOW_S)):
+        for phase, found in rates.items():
+            found.append(load(contender, cluster, phase, seconds=WINDOW_S, **sizes)["ops_per_s"])
+            say(f"{contender.title} warms up: {found[-1]:,.0f} {phase}s a second")
+        if all(map(is_level, rates.values())):
+            return
+    say(f"{contender.title} is still getting faster. Raise --java-warm-up.")
+
+
+def is_level(rates: list[float]) -> bool:
+    if len(rates) < 3 * LEVEL_WINDOWS:
+        return False
+    before, last = rates[-2 * LEVEL_WINDOWS : -LEVEL_WINDOWS], rates[-LEVEL_WINDOWS:]
+    return statistics.median(last) < LEVEL_GAIN * statistics.median(before)
+
+
+def pin_if_faster(contender: Contender, cluster: Cluster, seconds: float, sizes: dict[str, int]) -> None:
+    rates = {True: 0.0, False: 0.0}
+    for pinned in (True, False, False, True):
+        pin(cluster, pinned)
+        rates[pinned] += load(contender, cluster, "put", seconds=seconds, **sizes)["ops_per_s"]
+    pin(cluster, rates[True] > rates[False])
+    say(f"{contender.title}: pinned nodes reach {rates[True] / rates[False]:.2f} of the puts of others")
+
+
+def pin(cluster: Cluster, pinned: bool) -> None:
+    """Give all threads of each node one core, in turn, or all cores."""
+    cores = sorted(os.sched_getaffinity(0))
+    for number, pid in enumerate(cluster.pids):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread.name), [cores[number % len(cores)]] if pinned else cores)
 
 
 def load(contender: Contender, cluster: Cluster, phase: str, **options: float) -> Result:
