@@ -9,31 +9,22 @@ from pathlib import Path
 
 from redis import Redis
 
-from quorate.cli.nodes.local_cluster import LocalCluster
-from tests.conftest import EVENT_TIMEOUT_S, QUORATE, Cluster, NodeProcess, plan_on_free_ports
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
 from tests.foreign.job_queues import JobQueue
 
 JOBS = 12
-_PATIENT_NODE = [sys.executable, str(Path(__file__).with_name("patient_node.py"))]
-
-
-class _PatientCluster(Cluster):
-    """Its requests outlast a stall of the machine. Queues do not repeat a command that has timed out."""
-
-    def __init__(self, plan: LocalCluster) -> None:
-        super().__init__(plan)
-        for member in self.members:
-            command = [*_PATIENT_NODE, *plan.start_command(member)[len(QUORATE) :]]
-            self._nodes[member.number] = NodeProcess(command, self.node(member.number).log_path)
+REQUEST_TIMEOUT_MS = 30_000
+"""Requests must outlast a stall of the machine: queues do not repeat a command that has timed out."""
 
 
 def check(folder: Path, command: Sequence[str | Path], key: str) -> None:
     """`key` is that of the queue."""
-    with closing(
-        _PatientCluster(plan_on_free_ports(folder / "data", nodes=4, partitions=64, conflicts="none"))
-    ) as cluster:
+    with closing(Cluster(plan_on_free_ports(folder / "data", nodes=4, partitions=64, conflicts="none"))) as cluster:
         try:
             cluster.start()
+            for address in cluster.addresses:
+                with Redis.from_url(f"redis://{address}", socket_timeout=EVENT_TIMEOUT_S) as client:
+                    client.config_set("request_timeout_ms", REQUEST_TIMEOUT_MS)
             ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
             victim = ports.index(_proposer_port(cluster, key))
             with closing(JobQueue(command, ports[:victim] + ports[victim + 1 :], folder)) as queue:

@@ -185,12 +185,15 @@ class Node:
         self.incarnations.stop()
         self.storage.trees.save()
 
-    def set_limits(self, value_bytes_max: int, clock_skew_max_ms: int, transfer_percent: int) -> None:
+    def set_limits(
+        self, value_bytes_max: int, clock_skew_max_ms: int, request_timeout_ms: int, transfer_percent: int
+    ) -> None:
         """An operator has changed them."""
         self.ports.options = replace(
             self.ports.options,
             value_bytes_max=value_bytes_max,
             clock_skew_max_ms=clock_skew_max_ms,
+            request_timeout_ms=request_timeout_ms,
             transfer_percent=transfer_percent,
         )
         self.storage.hybrid_clock.skew_max_ms = clock_skew_max_ms

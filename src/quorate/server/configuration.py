@@ -27,6 +27,8 @@ from quorate.core.limits import (
     KIB,
     MEMBER_WEIGHT_MAX,
     MEMBERS_MAX,
+    REQUEST_TIMEOUT_DEFAULT_MS,
+    REQUEST_TIMEOUT_MAX_MS,
     SLOTS,
     TRANSFER_PERCENT_DEFAULT,
     TRANSFER_PERCENT_MIN,
@@ -46,6 +48,8 @@ NAME_LENGTH_MAX = 64
 LABEL_LENGTH_MAX = 255
 GRACE_MIN_S = 5
 GRACE_MAX_S = 366 * 86_400
+REQUEST_TIMEOUT_SETTING_MAX_MS = REQUEST_TIMEOUT_MAX_MS // 2
+"""Large writes get more time on top."""
 
 
 class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -134,6 +138,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Largest value that the node accepts, in bytes."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
     """Difference between clocks that the node tolerates, in milliseconds."""
+    request_timeout_ms: int = REQUEST_TIMEOUT_DEFAULT_MS
+    """Time limit of a request that sets none and has no operation id, from 1000 to 30000 milliseconds. With a higher
+    limit, requests outlast a stall, but wait longer for a replica that hangs."""
     transfer_percent: int = TRANSFER_PERCENT_DEFAULT
     """Share of its time that a node with clients gives to joins, refills and restores, from 5 to 100. A node without
     clients gives all of it."""
@@ -279,16 +286,15 @@ def check_configuration(configuration: NodeConfiguration) -> None:
         if not name or len(name) > LABEL_LENGTH_MAX or not name.isprintable() or any(mark in name for mark in "/: "):
             raise StartupError(f"http_hosts are names of hosts without a port; got '{name[:64]}'")
     _check_labels(configuration)
-    if not KIB <= configuration.value_bytes_max <= VALUE_BYTES_CEILING:
-        raise StartupError(
-            f"value_bytes_max must be from {KIB} to {VALUE_BYTES_CEILING}; got {configuration.value_bytes_max}"
-        )
+    for name, least, most in (
+        ("value_bytes_max", KIB, VALUE_BYTES_CEILING),
+        ("request_timeout_ms", REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_SETTING_MAX_MS),
+        ("transfer_percent", TRANSFER_PERCENT_MIN, 100),
+    ):
+        if not least <= getattr(configuration, name) <= most:
+            raise StartupError(f"{name} must be from {least} to {most}; got {getattr(configuration, name)}")
     if configuration.clock_skew_max_ms < 1:
         raise StartupError(f"clock_skew_max_ms must be at least 1; got {configuration.clock_skew_max_ms}")
-    if not TRANSFER_PERCENT_MIN <= configuration.transfer_percent <= 100:
-        raise StartupError(
-            f"transfer_percent must be from {TRANSFER_PERCENT_MIN} to 100; got {configuration.transfer_percent}"
-        )
     if configuration.cache_bytes_max and configuration.cache_bytes_max < CACHE_BYTES_MIN:
         raise StartupError(
             f"cache_bytes_max must be at least {CACHE_BYTES_MIN}, or 0 for a share of the machine's memory; "

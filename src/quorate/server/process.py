@@ -340,7 +340,10 @@ class NodeProcess:
 
         def apply(configuration: NodeConfiguration) -> None:
             node.set_limits(
-                configuration.value_bytes_max, configuration.clock_skew_max_ms, configuration.transfer_percent
+                configuration.value_bytes_max,
+                configuration.clock_skew_max_ms,
+                configuration.request_timeout_ms,
+                configuration.transfer_percent,
             )
             resp.set_value_bytes_max(configuration.value_bytes_max)
             http.value_bytes_max = configuration.value_bytes_max
@@ -366,6 +369,7 @@ class NodeProcess:
         options = NodeOptions(
             value_bytes_max=self._configuration.value_bytes_max,
             clock_skew_max_ms=self._configuration.clock_skew_max_ms,
+            request_timeout_ms=self._configuration.request_timeout_ms,
             transfer_percent=self._configuration.transfer_percent,
             grace_ms=self._standing.cluster.grace_s * 1000,
             record_cache_bytes=self._cache_bytes.records,

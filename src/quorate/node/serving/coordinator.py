@@ -24,6 +24,7 @@ from quorate.core.limits import (
     CHANGES_PER_MS_MIN,
     CHANGES_PER_TURN_MAX,
     RECORD_BYTES_MAX,
+    REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
     SLOTS,
 )
@@ -306,7 +307,7 @@ class Coordinator:
         size_bytes = len(request.value)
         if request.changes:
             size_bytes = sum([len(change.value) for change in request.changes if isinstance(change.value, bytes)])
-        timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes, len(request.changes))
+        timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes, len(changes), request)
         if request.changes and not remaining_ms and may_wait(request):
             reply = self.claims.asking_again(request, timeout_ms, reply)
         partition, placement = self.place(bucket, name, key)
@@ -489,7 +490,7 @@ class Coordinator:
 
     def waited_ms(self, request: PutRequest, left_ms: int) -> int:
         """How much of the time limit of `request` has passed."""
-        return max(0, self._timeout_ms(request.timeout_ms, len(request.value)) - left_ms)
+        return max(0, self._timeout_ms(request.timeout_ms, len(request.value), 0, request) - left_ms)
 
     def witnesses(
         self, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
@@ -600,9 +601,13 @@ class Coordinator:
             return
         ForwardOperation(self, placement, request, timeout_ms, reply, as_fallback, homes_only).start()
 
-    def _timeout_ms(self, asked_ms: int, size_bytes: int = 0, changes: int = 0) -> int:
-        """As long as the client has said; else as long as most requests, and longer for a large write."""
-        default_ms = self.ports.options.request_timeout_ms + size_bytes // BYTES_PER_MS_MIN
+    def _timeout_ms(self, asked_ms: int, size_bytes: int = 0, changes: int = 0, put: PutRequest | None = None) -> int:
+        """The client's time limit, or else this node's, which is longer for a large write."""
+        default_ms = self.ports.options.request_timeout_ms
+        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and put is not None and put.operation:
+            # Other nodes derive the age of a repeat from the time that is left, so all must assume the same limit.
+            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        default_ms += size_bytes // BYTES_PER_MS_MIN
         if changes > CHANGES_PER_TURN_MAX:
             default_ms += changes // CHANGES_PER_MS_MIN
         return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)

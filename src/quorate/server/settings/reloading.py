@@ -27,6 +27,7 @@ APPLIED: Final = (
     "http_hosts",
     "log_format",
     "log_level",
+    "request_timeout_ms",
     "tls_optional",
     "transfer_percent",
     "value_bytes_max",

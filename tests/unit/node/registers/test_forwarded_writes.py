@@ -14,6 +14,7 @@ from quorate.core.messages import ForwardPut
 from quorate.core.receipts import RECEIPTS_BYTES_MAX
 from quorate.core.registers import decode_register
 from quorate.core.store import Delivery, Failure, LifetimeRequest, PutRequest, PutResult
+from quorate.node.options import NodeOptions
 from tests.unit.small_cluster import SmallCluster
 
 INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
@@ -180,3 +181,12 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
         scene.cluster.world.run(apart_ms)
     scene.cluster.world.run(500)
     assert sorted(reply.outcomes for reply in scene.replies) == [(1,), (2,)]
+
+
+@pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
+def test_a_higher_time_limit_outlasts_a_stall_unless_the_write_has_an_id(operation: int, is_done: bool) -> None:
+    scene = Scene(options=NodeOptions(request_timeout_ms=30_000))
+    scene.cluster.delay_ms[scene.proposer] = 1_500
+    scene.send(PutRequest(b"b", b"k", b"value", operation=operation), scene.proposer)
+    scene.cluster.world.run(10_000)
+    assert [isinstance(reply, PutResult) for reply in scene.replies] == [is_done]
