@@ -1,11 +1,11 @@
 """How soon a blocked worker has its job, and the jobs a second of Celery and RQ, on Quorate and on Redis.
 
-    python benchmarks/job_queues.py [--rounds 3] [--jobs 200] [--wakes 500]
+    python benchmarks/job_queues.py [--rounds 3] [--jobs 200] [--wakes 500] [--profile]
 
 Three nodes (rocksdb, conflicts=none), and a Redis that syncs its log once a second. On Quorate, each of three workers
 uses another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a
 change in the machine's speed affects both alike. Prints the medians. In each round, RQ runs `--jobs` jobs, and
-Celery five times as many.
+Celery five times as many. `--profile` adds a round that shows where the nodes' processor time goes. It needs `perf`.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 from local_nodes import cpu_s, free_base_port, running, say
+from node_profile import profile
 from redis import Connection
 
 sys.path.append(str(Path(__file__).parents[1]))
@@ -93,11 +95,17 @@ def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]
     return rate, 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
 
 
+def count_jobs(queue: JobQueue, jobs: int) -> int:
+    run_jobs(queue, jobs, [])
+    return jobs
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jobs", type=int, default=200)
     parser.add_argument("--wakes", type=int, default=500)
+    parser.add_argument("--profile", action="store_true")
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -119,6 +127,9 @@ def main() -> None:
                 rounds = [
                     (*run_jobs(on_quorate, jobs, pids), run_jobs(on_redis, jobs, [])[0]) for _ in range(options.rounds)
                 ]
+                if options.profile:
+                    addresses = [nodes.address(number) for number in (1, 2, 3)]
+                    profile(f"{title}, one job", addresses, pids, partial(count_jobs, on_quorate, jobs))
             ours, job_ms, theirs = map(statistics.median, zip(*rounds, strict=True))
             say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")
             say(f"{title}: the nodes use {job_ms:.1f} ms of processor time for each job")

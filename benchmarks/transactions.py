@@ -1,7 +1,7 @@
 """Transactions on two keys, compared with single puts of a `conflicts=none` bucket.
 
-    python benchmarks/transactions.py [--rounds 5] [--seconds 3]
-    python benchmarks/transactions.py --release PYTHON [--rounds 10] [--seconds 1]
+    python benchmarks/transactions.py [--rounds 5] [--seconds 3] [--profile]
+    python benchmarks/transactions.py --release PYTHON [--rounds 10] [--seconds 1] [--profile]
 
 Three nodes (rocksdb), and Redis clients that send one request at a time. The workloads take turns, so that a change in
 the machine's speed affects all alike. Prints the median rate of each, the nodes' processor time, and the ratios. Each
@@ -9,6 +9,8 @@ client writes its 50 keys, or pairs of keys, in turn.
 
 With `--release`, it compares commands on single keys of a `conflicts=none` bucket with those of another release, which
 is installed for that Python. These clients send 16 commands at a time, so that the nodes limit the rate.
+
+`--profile` adds a round that shows where the processor time goes. It needs `perf`.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from typing import NamedTuple
 
 import hiredis
 from local_nodes import cpu_s, free_base_port, say
+from node_profile import profile
 
 from quorate.client.wire.protocol import encode
 
@@ -49,6 +52,7 @@ class Figures(NamedTuple):
     cpu_us: float
     """Of all nodes, for each request."""
     errors: int
+    done: int
 
 
 def put(client: int, turn: int) -> list[bytes]:
@@ -141,7 +145,7 @@ async def measure(cluster: Cluster, request: Request, clients: int, seconds: flo
     )
     done, errors = map(sum, zip(*counts, strict=True))
     cpu_us = 1e6 * (sum(map(cpu_s, cluster.pids)) - used_s) / (done + errors)
-    return Figures(done / (time.monotonic() - began_s), cpu_us, errors)
+    return Figures(done / (time.monotonic() - began_s), cpu_us, errors, done)
 
 
 def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: float) -> list[Figures]:
@@ -152,14 +156,22 @@ def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: flo
             statistics.median(one.rate for one in figures[1:]),
             statistics.median(one.cpu_us for one in figures[1:]),
             sum(one.errors for one in figures),
+            sum(one.done for one in figures),
         )
         for figures in zip(*found, strict=True)
     ]
 
 
-def compare_workloads(rounds: int, seconds: float) -> None:
+def profile_run(title: str, run: tuple[Cluster, Request, int], seconds: float, commands: int = 1) -> None:
+    """`commands`: how many operations a request counts as."""
+    profile(title, *run[0], lambda: commands * asyncio.run(measure(*run, seconds, 0)).done)
+
+
+def compare_workloads(rounds: int, seconds: float, profiles: bool) -> None:
     with cluster_of(sys.executable) as cluster:
         found = in_turns([(cluster, *workload) for workload in WORKLOADS.values()], rounds, seconds)
+        for name, workload in WORKLOADS.items() if profiles else ():
+            profile_run(name, (cluster, *workload), seconds)
     for name, one in zip(WORKLOADS, found, strict=True):
         say(f"{name}: {one.rate:.0f}/s, {one.cpu_us:.0f} µs of processor time each, {one.errors} errors")
     puts, two_puts, two_increments, one_client, all_clients = [one.rate for one in found]
@@ -167,10 +179,13 @@ def compare_workloads(rounds: int, seconds: float) -> None:
     say(f"{CLIENTS} clients / one client: {all_clients / one_client:.2f}")
 
 
-def compare_releases(python: str, rounds: int, seconds: float) -> None:
+def compare_releases(python: str, rounds: int, seconds: float, profiles: bool) -> None:
     with cluster_of(sys.executable) as ours, cluster_of(python) as theirs:
         runs = [(cluster, request, CLIENTS) for request in SINGLE_KEYS.values() for cluster in (ours, theirs)]
         found = in_turns(runs, rounds, seconds)
+        for name, request in SINGLE_KEYS.items() if profiles else ():
+            profile_run(f"{name} here", (ours, request, CLIENTS), seconds, PIPELINE)
+            profile_run(f"{name} in the release", (theirs, request, CLIENTS), seconds, PIPELINE)
     for name, here, there in zip(SINGLE_KEYS, found[::2], found[1::2], strict=True):
         say(
             f"{name}: {PIPELINE * here.rate:.0f}/s here, {PIPELINE * there.rate:.0f}/s in the release "
@@ -184,11 +199,12 @@ def main() -> None:
     parser.add_argument("--rounds", type=int)
     parser.add_argument("--seconds", type=float, help="of each workload in each round")
     parser.add_argument("--release", metavar="PYTHON")
+    parser.add_argument("--profile", action="store_true")
     options = parser.parse_args()
     if options.release:
-        compare_releases(options.release, options.rounds or 10, options.seconds or 1)
+        compare_releases(options.release, options.rounds or 10, options.seconds or 1, options.profile)
     else:
-        compare_workloads(options.rounds or 5, options.seconds or 3)
+        compare_workloads(options.rounds or 5, options.seconds or 3, options.profile)
 
 
 if __name__ == "__main__":
