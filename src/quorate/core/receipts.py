@@ -34,6 +34,8 @@ RECEIPT_SMALL_BYTES: Final = 256
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutResult).decode
 
+_NEVER: Final = -1
+"""The incarnation of a member that has no receipts."""
 _TOO_LARGE: Final = b"\xc0"
 """Stands for the reply of a write that was done."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
@@ -45,25 +47,40 @@ def is_final(failure: Failure) -> bool:
     return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
 
 
-class Receipts:
-    """Those of one register, while a proposer applies requests to it."""
+class _Ledger:
+    """A `Sender` that can be changed."""
 
-    __slots__ = ("_bytes", "_receipts", "_senders", "changed")
+    __slots__ = ("floor", "incarnation", "receipts")
+
+    def __init__(self, sender: Sender | None) -> None:
+        self.incarnation: int = _NEVER if sender is None else sender.incarnation
+        self.floor: int = 0 if sender is None else sender.floor
+        self.receipts: dict[int, Receipt] = {} if sender is None else {one.number: one for one in sender.receipts}
+
+
+class Receipts:
+    """Those of one register, while a proposer applies requests to it. Only the senders of requests are unpacked."""
+
+    __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
 
     def __init__(self, senders: tuple[Sender, ...]) -> None:
-        self._senders = {sender.member: sender for sender in senders}
-        self._receipts = {sender.member: {one.number: one for one in sender.receipts} for sender in senders}
-        self._bytes = sum([len(one.reply) for sender in senders for one in sender.receipts])
+        self._senders: dict[int, Sender] = {}
+        self._ledgers: dict[int, _Ledger] = {}
+        self._bytes = 0
         self.changed = False
+        for sender in senders:
+            self._senders[sender.member] = sender
+            for receipt in sender.receipts:
+                self._bytes += len(receipt.reply)
 
     def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
         """The reply to a write that must not be applied now. None: apply it."""
-        sender = self._senders.get(delivery.member)
-        if sender is None or sender.incarnation < delivery.incarnation:
+        ledger, incarnation, number = self._ledger(delivery.member), delivery.incarnation, delivery.number
+        if ledger.incarnation < incarnation:
             return None
-        if sender.incarnation > delivery.incarnation or delivery.number < sender.floor:
+        if ledger.incarnation > incarnation or number < ledger.floor:
             return _SUPERSEDED
-        receipt = self._receipts[delivery.member].get(delivery.number)
+        receipt = ledger.receipts.get(number)
         if receipt is None:
             return None
         if not receipt.reply:
@@ -76,7 +93,7 @@ class Receipts:
 
     def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that `earlier` has let through."""
-        receipts = self._advance(delivery)
+        receipts, number = self._advance(delivery), delivery.number
         reply = b""
         if isinstance(result, PutResult) and result.done:
             if result.before is not None and not request.condition:
@@ -84,30 +101,33 @@ class Receipts:
             reply = _encode(result)
             if len(reply) > RECEIPT_SMALL_BYTES and self._bytes + len(reply) > RECEIPTS_BYTES_MAX:
                 reply = _TOO_LARGE
-        receipts[delivery.number] = Receipt(delivery.number, delivery.attempt, reply)
+        receipts[number] = Receipt(number, delivery.attempt, reply)
         self._bytes += len(reply)
         self.changed = True
 
+    def _ledger(self, member: int) -> _Ledger:
+        ledger = self._ledgers.get(member)
+        if ledger is None:
+            ledger = self._ledgers[member] = _Ledger(self._senders.get(member))
+        return ledger
+
     def _advance(self, delivery: Delivery) -> dict[int, Receipt]:
         """Drop the receipts that the sender no longer needs. Returns its others."""
-        member = delivery.member
-        sender, receipts = self._senders.get(member), self._receipts.setdefault(member, {})
-        restarted = sender is None or sender.incarnation < delivery.incarnation
-        if sender is None or restarted or sender.floor < delivery.floor:
-            self._senders[member] = Sender(member, delivery.incarnation, delivery.floor, ())
-            for number in [number for number in receipts if restarted or number < delivery.floor]:
+        ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
+        receipts, restarted = ledger.receipts, ledger.incarnation < incarnation
+        if restarted or ledger.floor < floor:
+            ledger.incarnation, ledger.floor = incarnation, floor
+            for number in [number for number in receipts if restarted or number < floor]:
                 self._bytes -= len(receipts.pop(number).reply)
         return receipts
 
     def stored(self, members: Container[int]) -> tuple[Sender, ...]:
         """The form for the record. Nodes that are no longer `members` cannot forward anything."""
-        return tuple(
-            [
-                Sender(member, sender.incarnation, sender.floor, tuple(self._receipts[member].values()))
-                for member, sender in self._senders.items()
-                if member in members
-            ]
-        )
+        senders = self._senders
+        for member, ledger in self._ledgers.items():
+            if ledger.incarnation != _NEVER:
+                senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.receipts.values()))
+        return tuple([sender for member, sender in senders.items() if member in members])
 
 
 def _without_values(before: GetResult) -> GetResult:

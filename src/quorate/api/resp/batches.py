@@ -93,10 +93,20 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
-    if len(commands) > 1 and any(_awaits_transactions(connection, arguments) for arguments in commands):
+    table = connection.server.commands_for(connection)
+    named = {
+        place: (command, _keys_of(connection, command, arguments))
+        for place, arguments in enumerate(commands)
+        if (command := table.get(arguments[0]) or table.get(arguments[0].upper()))
+    }
+    properties = connection.store.bucket_properties
+    buckets = {bucket for _, keys in named.values() for bucket, _ in keys or ()}
+    transactional = {bucket for bucket in buckets if properties(bucket).serialised}
+    # Other nodes may have transactions in a bucket that is changing to `conflicts=none` (`require_lasting_kind`).
+    if len(commands) > 1 and any(properties(bucket, True).serialised for bucket in buckets - transactional):
         connection.reply(replies.failure(CHANGING_KIND))
         return
-    uses = {place: use for place, arguments in enumerate(commands) if (use := _use_of(connection, arguments))}
+    uses = {place: use for place, (command, keys) in named.items() if (use := _use_of(command, keys, transactional))}
     parts = _parts(connection, uses, bool(watched))
     try:
         first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
@@ -116,34 +126,21 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         connection.run_again([*commands[:first], [EXEC]])
 
 
-def _command_of(connection: RespConnection, arguments: list[bytes]) -> Command | None:
-    table = connection.server.commands_for(connection)
-    return table.get(arguments[0]) or table.get(arguments[0].upper())
-
-
-def _awaits_transactions(connection: RespConnection, arguments: list[bytes]) -> bool:
-    """True if the command names a key of a bucket that is changing to `conflicts=none` (`require_lasting_kind`)."""
-    command, properties = _command_of(connection, arguments), connection.store.bucket_properties
+def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
+    """None: a name is invalid, so the command fails by itself."""
     try:
-        keys = [connection.key(name) for name in command.keys(arguments)] if command and command.first_key else []
+        return [connection.key(name) for name in command.keys(arguments)] if command.first_key else []
     except CallerError:
-        return False
-    return any(properties(bucket, True).serialised and not properties(bucket).serialised for bucket, _ in keys)
-
-
-def _use_of(connection: RespConnection, arguments: list[bytes]) -> _Use | None:
-    command = _command_of(connection, arguments)
-    if command is None:
         return None
+
+
+def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes]) -> _Use | None:
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not blocks:
         return _Use(command.name, None, writes, False)
-    try:
-        keys = [connection.key(name) for name in command.keys(arguments)] if command.first_key else []
-    except CallerError:
-        return None  # It fails by itself.
-    buckets = [bucket for bucket in {key[0] for key in keys} if connection.store.bucket_properties(bucket).serialised]
-    registers = [key for key in keys if key[0] in buckets]
+    if keys is None:
+        return None
+    registers = [key for key in keys if key[0] in transactional]
     if command.run is not None and command.group == "scripting" and len(registers) == len(keys):
         return _Use(command.name, keys, writes, True)  # A script may use keys that it does not name.
     if not registers:
@@ -183,6 +180,8 @@ def _joined(part_of: dict[Key, _Part], keys: list[Key]) -> _Part:
 
 def _runs_first(uses: dict[int, _Use], inside: set[int], watched: Mapping[Key, Context]) -> int:
     """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
+    if len(inside) == len(uses):
+        return 0
     later, first = _Uses(), 0
     for place in reversed(uses):
         use = uses[place]

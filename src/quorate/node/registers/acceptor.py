@@ -12,6 +12,7 @@ from quorate.core.causality.actor import member_of
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.core.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
+from quorate.core.pages.layout import may_be_paged
 from quorate.core.record_types import NO_BALLOT, Ballot
 from quorate.core.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.fence import Fence
@@ -70,11 +71,13 @@ class Acceptor:
             self._send(member, RegisterReply(message.id, Status.OVERLOADED))
 
     def on_accept(self, member: int, message: RegisterAccept, age_ms: float) -> None:
-        key = message.key
-        register = register_of_peer(message.body)
+        key, body = message.key, message.body
+        register = register_of_peer(body)
         _check_ballot(member, register.ballot, message.ring_version)
         held = self._held_for(member, message, age_ms)
-        if held is None or (register.cells and self._pages.defers(member, message, age_ms, key, message.body)):
+        if held is None:
+            return
+        if register.cells and may_be_paged(body) and self._pages.defers(member, message, age_ms, key, body):
             return
         synced = self._view.bucket_of(key).synced
         if synced and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
@@ -85,7 +88,7 @@ class Acceptor:
             return
         if self._registers.abstains(key):
             self._registers.learn(
-                key, message.body, synced, self._on_durable, (member, RegisterReply(message.id, Status.NOT_READY))
+                key, body, synced, self._on_durable, (member, RegisterReply(message.id, Status.NOT_READY))
             )
             return
         promised = self._registers.promised(key, held)
@@ -93,13 +96,13 @@ class Acceptor:
             self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
         reply = (member, RegisterReply(message.id, _OK))
-        if held.body == message.body:
+        if held.body == body:
             self._commits.wait(synced, self._on_durable, reply)
         else:
             marker = marker_after(held, register.clock)
             self._registers.note_operations(key, held, register)
-            self._registers.remember(key, message.body, register)
-            self._registers.write(key, message.body, register.ballot, held, marker, synced, self._on_durable, reply)
+            self._registers.remember(key, body, register)
+            self._registers.write(key, body, register.ballot, held, marker, synced, self._on_durable, reply)
 
     def _held_for(self, member: int, message: RegisterAsk | RegisterAccept, age_ms: float) -> Held | None:
         """What this node holds, if it may answer; else it has said why not, if it says anything."""

@@ -32,6 +32,7 @@ from quorate.core.intents import Blocked
 from quorate.core.limits import RECORD_BYTES_MAX
 from quorate.core.messages import PagesPush, RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.core.operations import FORGOTTEN
+from quorate.core.pages.layout import is_paged
 from quorate.core.pages.page_set import PageSet
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Dot, Record
@@ -256,13 +257,20 @@ class RegisterOperation:
         coordinator = self._coordinator
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
         ttl_ms, level = self._bucket.ttl_ms, coordinator.view.level
-        pages = self._pages
+        pages, clock, fanout = self._pages, coordinator.ports.clock, coordinator.ports.options.page_fanout
         if pages is not None and pages.rehearsal is not None and pages.rehearsal.builds_on(base):
             events.minted = pages.rehearsal.minted
         else:
-            pages = coordinator.storage.pages.of(self._key)
-        paging = (pages, coordinator.ports.options.page_fanout)
-        return RegisterValue(events.next, coordinator.ports.clock, self._key, base, ttl_ms, level, *paging), events
+            pages = coordinator.storage.pages.of(self._key) if self._may_meet_cells(base) else None
+        return RegisterValue(events.next, clock, self._key, base, ttl_ms, level, pages, fanout), events
+
+    def _may_meet_cells(self, base: Record | None) -> bool:
+        """False if the key and all requests have only plain values, which need no pages."""
+        for one in self._requests:
+            request = one.request
+            if isinstance(request, PutRequest) and (request.changes or request.step is not None):
+                return True
+        return base is not None and bool(base.cells)
 
     def _proposer(self) -> int:
         return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
@@ -455,8 +463,9 @@ class RegisterOperation:
         pages = self._coordinator.storage.pages
         try:
             self._results = done or [self._apply(value, one) for one in self._requests]
-            has_pages = value.record is not None and (value.record.cells or value.pages.shown)
-            self._push = pages.commit(value.pages, value.record) if value.record is not None and has_pages else None
+            record = value.record
+            has_pages = is_paged(record) or bool(value.pages.shown)
+            self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
         except Overloaded as error:
             self._fail("overloaded", str(error))
             return False

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.core.causality.actor import remembers
 from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.limits import KIB
+from quorate.core.limits import KIB, MIB
 from quorate.core.ports import Engine
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Record, VersionVector
@@ -50,9 +50,11 @@ class Held(NamedTuple):
 
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
-_DECODED_MAX: Final = 256
 _DECODED_BYTES_MAX: Final = 8 * KIB
 """Of one encoded register that is kept decoded."""
+_ALL_DECODED_BYTES_MAX: Final = 2 * MIB
+_DECODED_ENTRY_BYTES: Final = 512
+"""What each counts for beside its encoded size."""
 
 
 class RegisterStore:
@@ -64,6 +66,7 @@ class RegisterStore:
         self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
         """Storage key → a recent register, encoded and decoded. A transaction writes a key twice in a row."""
+        self._decoded_bytes = 0
         self.promises = Promises(engine, commits)
         self.syncing: dict[bytes, int] = {}
         """Storage key → how many copies were accepted that are to be synced first. A loss of power may take them back,
@@ -103,10 +106,14 @@ class RegisterStore:
 
     def remember(self, key: bytes, body: bytes, register: Register) -> None:
         """`register` is the decoded `body`, and may be needed again soon."""
-        if len(body) <= _DECODED_BYTES_MAX:
-            if len(self._decoded) >= _DECODED_MAX:
-                self._decoded.clear()
-            self._decoded[key] = (body, register)
+        if len(body) > _DECODED_BYTES_MAX:
+            return
+        if self._decoded_bytes >= _ALL_DECODED_BYTES_MAX:
+            self._decoded.clear()
+            self._decoded_bytes = 0
+        known = self._decoded.get(key)
+        self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
+        self._decoded[key] = (body, register)
 
     def promised(self, key: bytes, held: Held) -> Ballot:
         """The greatest ballot that was promised or accepted."""
