@@ -186,6 +186,7 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
 @pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
 def test_a_higher_time_limit_outlasts_a_stall_unless_the_write_has_an_id(operation: int, is_done: bool) -> None:
     scene = Scene(options=NodeOptions(request_timeout_ms=30_000))
+    scene.cluster.put(scene.proposer, b"k", b"first")
     scene.cluster.delay_ms[scene.proposer] = 1_500
     scene.send(PutRequest(b"b", b"k", b"value", operation=operation), scene.proposer)
     scene.cluster.world.run(10_000)
