@@ -15,6 +15,7 @@ from quorate.core.users import EVERYTHING, Account
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.upkeep import Upkeep
 from tests.unit.membership_cluster import MembershipCluster
 
@@ -80,13 +81,16 @@ class TableCluster(MembershipCluster):
             self._parts[node] = Database(self.nodes[node], ports, ports, ports.random), Catalog(self.nodes[node])
         return self._parts[node]
 
-    def send(self, operation: str, request: Any, node: int = 1, account: Account = EVERYTHING) -> list[service.Reply]:
+    def send(
+        self, operation: str, request: Any, node: int = 1, account: Account = EVERYTHING, attempt: Attempt | None = None
+    ) -> list[service.Reply]:
         """Returns a list that gets the reply."""
         database, catalog = self.parts(node)
         target = next((name for name in service.OPERATIONS if name.endswith(f".{operation}")), operation)
         body = request if isinstance(request, bytes) else json.dumps(request).encode()
         replies: list[service.Reply] = []
-        steps.run(service.respond(Call(Session(database, account), catalog), target, body), replies.append)
+        call = Call(Session(database, account), catalog, attempt=attempt)
+        steps.run(service.respond(call, target, body), replies.append)
         return replies
 
     def until(self, condition: Callable[[], Any]) -> None:

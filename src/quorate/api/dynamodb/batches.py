@@ -1,4 +1,7 @@
-"""BatchGetItem and BatchWriteItem. The whole batch is checked first. Items that then fail are unprocessed."""
+"""BatchGetItem and BatchWriteItem. The whole batch is checked first. Items that then fail are unprocessed.
+
+If a write may have been done, the batch fails with a 500 instead. Its client then repeats it as a retry.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +24,14 @@ from quorate.api.dynamodb.shapes import (
     violations,
 )
 from quorate.core.errors import CallerError
+from quorate.core.store import Failure
 from quorate.core.tables import limits
 from quorate.core.tables.errors import Mismatch, TableError, invalid
 from quorate.core.tables.table import KEY_MISMATCH, Table
 from quorate.core.tables.values import SEVERAL_TYPES, Item, checked_item, item_size
 from quorate.data import session as sessions
 from quorate.data.fan_out import for_each
-from quorate.data.session import Failed
+from quorate.data.session import Failed, Session
 from quorate.data.tables import writes
 from quorate.data.tables.storage import ITEMS, load
 
@@ -67,26 +71,30 @@ def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
     return violations(f"Value '{quoted}' at 'requestItems' failed to satisfy constraint: {rule}")
 
 
-async def _try_each(call: Call, parts: Sequence[T], run: Callable[[T], sessions.Operation[R]]) -> list[R | Exception]:
-    """The result or the failure of each part. Raises if all have failed."""
+async def _try_each(
+    call: Call, parts: Sequence[T], run: Callable[[Session, T], sessions.Operation[R]]
+) -> list[R | Exception]:
+    """The result or the failure of each part. Raises if all have failed, or if an outcome is unknown."""
 
     async def attempt(part: T) -> R | Exception:
+        session = call.session.fork()
         try:
-            return await run(part)
+            return await run(session, part)
         except (Failed, CallerError) as error:
-            return error
+            return Failed(Failure("unknown", str(error))) if session.has_written else error
 
     results = await for_each(call.session, parts, attempt)
     failures = [result for result in results if isinstance(result, Exception)]
-    if len(failures) == len(results):
-        raise max(failures, key=lambda error: isinstance(error, Failed) and error.failure.kind == "unknown")
+    unknown = [error for error in failures if isinstance(error, Failed) and error.failure.kind == "unknown"]
+    if unknown or len(failures) == len(results):
+        raise (unknown or failures)[0]
     return results
 
 
 async def batch_get_item(call: Call, request: Document) -> Document:
     parts = request["RequestItems"]
     gets = await _checked_gets(call, parts)
-    results = await _try_each(call, gets, lambda get: load(call.session, get.table.key_of(get.key), ITEMS))
+    results = await _try_each(call, gets, lambda session, get: load(session, get.table.key_of(get.key), ITEMS))
     responses: dict[str, list[Item]] = {label: [] for label in parts}
     unprocessed: Document = {}
     meter, size = Meter(request), 0
@@ -142,7 +150,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         raise invalid(_DUPLICATES)
     meter = Meter(request)
     results = await _try_each(
-        call, checked, lambda one: writes.write_one(call.session, call.catalog, one, meter.is_wanted)
+        call, checked, lambda session, one: writes.write_one(session, call.catalog, one, meter.is_wanted)
     )
     unprocessed: Document = {}
     for (label, entry), write, result in zip(entries, checked, results, strict=True):

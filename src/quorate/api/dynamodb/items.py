@@ -73,7 +73,8 @@ async def checked_write(call: Call, parsed: Parsed) -> Write:
         table.check_index_keys(_assigned(clauses), by_update=True)
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
     only_deletes = {update.get("Action") for update in request.get("AttributeUpdates", {}).values()} == {"DELETE"}
-    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates=not only_deletes)
+    is_retry = call.attempt is not None and call.attempt.is_retry
+    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, not only_deletes, is_retry)
 
 
 def _assigned(clauses: Clauses) -> Item:
@@ -95,7 +96,7 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
         raise violations(str(error)) if error.kind == "ValidationException" else error from None
     write, session, catalog = await checked_write(call, parsed), call.session, call.catalog
     try:
-        if call.attempt is not None and receipts.are_needed(catalog.node, write):
+        if call.attempt is not None and write.actions and receipts.are_needed(write):
             return await receipts.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
         needs_old = wanted != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
         return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))

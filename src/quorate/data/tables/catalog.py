@@ -8,8 +8,10 @@ and deleting hold at every node when they return.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 import msgspec
@@ -20,6 +22,7 @@ from quorate.core.store import Admin, Failure, Store
 from quorate.core.tables import BUCKET_PREFIX, TOKEN_BUCKET, limits
 from quorate.core.tables.errors import TableError, invalid, not_found
 from quorate.core.tables.table import DESCRIPTION_KEY, Table, bucket_of
+from quorate.core.tables.values import Item
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
@@ -47,11 +50,13 @@ class Catalog:
         self._leases: dict[str, _Lease] = {}
         self._buckets: tuple[int, list[bytes]] = (-1, [])
         """With the version of the ring that has them."""
+        self.doubts: deque[tuple[Table, Item]] = deque()
+        """The descriptions and keys of this node's writes whose outcome is unknown (`late_writes`)."""
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """A table whose items the user may read or write. Raises `TableError` or `Forbidden`."""
         lease = self._leases.get(name)
-        if lease is not None and self._holds(session, lease, limits.DESCRIPTION_LEASE_MS):
+        if lease is not None and self._holds(session, lease):
             table: Table | None = lease.table
         else:
             require(session.account, need, bucket_of(name))
@@ -61,15 +66,19 @@ class Catalog:
         require(session.account, need, table.bucket)
         return table
 
-    def is_current(self, session: Session, table: Table) -> bool:
-        """False if the table was deleted, or if its stream may have changed more than `SETTLING_MS` ago."""
-        lease = self._leases.get(table.name)
-        if lease is None or not self._holds(session, lease, limits.SETTLING_MS):
-            return False
-        return lease.table.id == table.id and lease.table.stream == table.stream
+    def current_until_ms(self, table: Table) -> float:
+        """The monotonic time before which no request to enable another stream can have returned.
 
-    def _holds(self, session: Session, lease: _Lease, duration_ms: int) -> bool:
-        is_recent = session.database.clock.monotonic_ms() - lease.read_ms < duration_ms
+        It is in the past if the table was deleted, or if this node knows of another stream.
+        """
+        lease = self._leases.get(table.name)
+        if lease is None or lease.generation != self.node.bucket_generation(table.bucket):
+            return -inf
+        is_same = lease.table is table or (lease.table.id == table.id and lease.table.stream == table.stream)
+        return lease.read_ms + limits.SETTLING_MS if is_same else -inf
+
+    def _holds(self, session: Session, lease: _Lease) -> bool:
+        is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
         return is_recent and lease.generation == self.node.bucket_generation(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:

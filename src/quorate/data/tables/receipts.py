@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.core.limits import KIB
-from quorate.core.store import Failure, Store
+from quorate.core.store import Failure
 from quorate.core.tables.limits import TOKEN_LIFETIME_MS
 from quorate.core.tables.values import SETS, kind_of
 from quorate.data.session import Failed, Session
@@ -36,6 +36,9 @@ _RECEIPT_BYTES: Final = 44
 """Without its reply."""
 _FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the item has changed too often since to tell; read the item"
+)
+_NO_RECEIPTS: Final = Failure(
+    "unknown", "an earlier attempt may have been done; read the item. `quorate level raise` makes such retries safe"
 )
 _REPLY_LOST: Final = Failure("unknown", "an earlier attempt was done, but its reply was too large to keep")
 
@@ -69,9 +72,9 @@ class _Receipts(msgspec.Struct):
 _RECEIPTS: Final = msgspec.json.Decoder(_Receipts)
 
 
-def are_needed(node: Store, write: Write) -> bool:
-    """True if a second run of the write could change the item again, and the feature level allows receipts."""
-    return not all(map(_is_repeatable, write.actions)) and node.level() >= RECEIPTS_LEVEL
+def are_needed(write: Write) -> bool:
+    """True if a second run of the write could change the item again."""
+    return not all(map(_is_repeatable, write.actions))
 
 
 def _is_repeatable(action: Action) -> bool:
@@ -87,6 +90,10 @@ async def update_once(
     session: Session, catalog: Catalog, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]
 ) -> Reply:
     """The reply to this attempt, or to an earlier one that was done. `reply_of` may run several times."""
+    if catalog.node.level() < RECEIPTS_LEVEL:
+        if attempt.is_retry:
+            raise Failed(_NO_RECEIPTS)
+        return reply_of(await writes.write_one(session, catalog, write, needs_old=True))
     guard, attempt.has_receipt = _Guard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
     if isinstance(guard.outcome, Failure):

@@ -76,7 +76,7 @@ async def _load_page(session: Session, head: Key, number: int) -> _Page | None:
 
 
 def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, expired: bool) -> Record:
-    assert table.stream is not None and old != new, "only changes of a table with a stream are recorded"
+    assert table.stream is not None, "only a table with a stream has records"
     event, view = "INSERT" if old is None else "REMOVE" if new is None else "MODIFY", table.stream.view
     keys = table.key_attributes(old or new or {})
     return Record(now_ms, event, keys, old if "OLD" in view else None, new if "NEW" in view else None, expired)

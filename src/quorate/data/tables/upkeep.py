@@ -20,7 +20,7 @@ from quorate.core.tables.values import Item, item_size
 from quorate.data.database import Database
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
-from quorate.data.tables import indexes, reads, writes
+from quorate.data.tables import indexes, late_writes, reads, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Call, Constant, Path
@@ -42,6 +42,7 @@ class Upkeep:
 
     async def round(self) -> None:
         """Look after each table that is due. A table that fails waits for the next round."""
+        await late_writes.settle_doubts(Session(self._database), self._catalog)
         members = [member.number for member in self._node.ring().members if self._node.reachable(member.number)]
         buckets = self._catalog.buckets() if members and self._node.serves else []
         mine = [one for one in buckets if members[xxh3_64_intdigest(one) % len(members)] == self._node.self_number()]

@@ -20,7 +20,7 @@ from quorate.core.users import EVERYTHING
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Failed, Session
-from quorate.data.tables import streams
+from quorate.data.tables import late_writes, streams
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Action, Node
@@ -46,6 +46,8 @@ class Write(NamedTuple):
     """If the condition fails."""
     creates: bool = True
     """An update creates an item that is absent."""
+    is_retry: bool = False
+    """An earlier attempt may have been done."""
 
     @property
     def key(self) -> Key:
@@ -120,10 +122,17 @@ def _reason(error: TableError | None) -> dict[str, Any]:
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
     """Without `needs_old`, the result may lack the old item. Raises `TableError`."""
     is_blind = write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None
-    if is_blind and write.table.stream is None and catalog.is_current(session, write.table):
-        new = write.item if write.kind == PUT else None
-        await store(session, write.key, new)
-        return Written(None, new)
+    clock, until_ms = session.database.clock, catalog.current_until_ms(write.table)
+    if is_blind and write.table.stream is None and clock.monotonic_ms() < until_ms:
+        written = Written(None, write.item if write.kind == PUT else None)
+        try:
+            await store(session, write.key, written.new)
+            if clock.monotonic_ms() >= until_ms:
+                await late_writes.record_if_missed(session, catalog, write.table, write.item, written)
+        except Failed as error:
+            _note_failure(session, catalog, [write], error)
+            raise
+        return written
     results = await write_guarded(session, catalog, write, None)
     assert results is not None, "there was no guard"
     return results[0]
@@ -147,7 +156,16 @@ async def write_all(
             return await _Transaction(catalog, writes, guard).run(session)
         except _OldDescription:
             writes = [await _renewed(session, catalog, write) for write in writes]
+        except Failed as error:
+            _note_failure(session, catalog, writes, error)
+            raise
     raise Failed(Failure("overloaded", "not done: the request has waited too long for its items"))
+
+
+def _note_failure(session: Session, catalog: Catalog, writes: Sequence[Write], error: Failed) -> None:
+    for write in writes if session.has_written or error.failure.kind == "unknown" else ():
+        if write.kind != CHECK:
+            late_writes.doubt(catalog, write.table, write.item)
 
 
 async def _renewed(session: Session, catalog: Catalog, write: Write) -> Write:
@@ -165,17 +183,36 @@ class _Transaction:
         self._item_keys = [write.key for write in writes]
         self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
+        self._current_until_ms = 0.0
+        """Of the descriptions in the latest run of the body."""
 
     async def run(self, session: Session) -> list[Written] | None:
         # Transactions that name the same keys share one commit. So the writers of a shard name only its head.
         heads = sorted({head for head in self._heads if head is not None})
-        return await transact(session, heads or self._keys, self._body)
+        results = await transact(session, heads or self._keys, self._body)
+        is_late = session.database.clock.monotonic_ms() >= self._current_until_ms
+        for at, write in enumerate(self._writes):
+            if write.kind != CHECK:
+                await self._record_late(session, write, None if results is None else results[at], is_late)
+        return results
+
+    async def _record_late(self, session: Session, write: Write, written: Written | None, is_late: bool) -> None:
+        """Add the record that a new stream may lack. `written` is None if the guard has stopped the write."""
+        table = write.table
+        is_repeat = written is None or (write.is_retry and written.old == written.new)
+        if is_repeat and _has_new_stream(session, table):
+            await late_writes.record(session, table, write.item)
+        if is_late and is_repeat:
+            await late_writes.record_if_missed(session, self._catalog, table, write.item)
+        elif is_late and written is not None and written.old != written.new:
+            await late_writes.record_if_missed(session, self._catalog, table, write.item, written)
 
     async def _body(self, inside: Session) -> list[Written] | None:
         assert inside.workspace is not None, "this is a transaction"
         if inside.workspace.lacks(self._keys):
             return None  # The runner reads them, and runs this again.
-        if not all(self._catalog.is_current(inside, write.table) for write in self._writes):
+        self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
+        if inside.database.clock.monotonic_ms() >= self._current_until_ms:
             raise _OldDescription
         trusted = inside.fork()
         trusted.account = EVERYTHING  # No user needs a right to the tokens.
@@ -208,6 +245,12 @@ class _Transaction:
         if any(errors):
             raise Cancelled(errors)
         return results
+
+
+def _has_new_stream(session: Session, table: Table) -> bool:
+    """True if the first attempt at a retried write may be older than the stream."""
+    was_enabled_later = table.stream is not None and table.settles_ms > 0
+    return was_enabled_later and session.now_ms() < table.settles_ms + limits.TOKEN_LIFETIME_MS
 
 
 def _after(write: Write, old: Item | None) -> Item | None:

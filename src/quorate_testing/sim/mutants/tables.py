@@ -28,7 +28,7 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 
 @mutant("An update leaves no receipt, so its retry at another node counts again.", ("once",), CALM, WHY)
 def updates_leave_no_receipts(patches: Patches) -> None:
-    patches.replace(receipts, "are_needed", lambda node, write: False)
+    patches.replace(receipts, "are_needed", lambda write: False)
 
 
 @mutant("A key whose indexed field changes loses its old entry, and gets no new one.", ("index",), CALM, WHY)

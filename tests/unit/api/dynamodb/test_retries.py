@@ -138,3 +138,9 @@ def test_an_update_counts_once_if_its_node_is_cut_off_during_the_commit(outage_m
     assert failures or all(reply.status != 500 for (reply,) in replies)
     for key in keys:
         assert (client.ask("x", 2, key), client.count(key)) == (200, 2)
+
+
+def test_without_receipts_a_retry_at_another_node_is_refused() -> None:
+    client = Client(TableCluster(level=2))
+    assert [client.ask("x", 1), client.ask("x", 2), client.ask("x", 2, node=2)] == [200, 200, 500]
+    assert client.count() == 1

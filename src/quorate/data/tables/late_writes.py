@@ -1,0 +1,85 @@
+"""Gives a stream the writes that were under way while it was enabled.
+
+A node writes without a record while its description of the table has no stream. Enabling a stream waits until these
+descriptions have expired, but a write can take effect later: its node may stall, and a proposal that only one replica
+has can be decided at any time. A reader that has scanned the table since would never see that write. So the item gets a
+record afterwards:
+
+- before the reply, if the write has ended after its description expired;
+- before the reply to a retry that changes nothing, because its first attempt may have been such a write;
+- in the background, if the outcome of the write is unknown.
+
+If the earlier item is unknown, the record has the present item as both images, so a second such record does no harm.
+
+Rejected: checking the description in each write's commit, which would make every put a transaction on two keys.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.changes import IF_ABSENT
+from quorate.core.store import Failure, PutRequest
+from quorate.core.tables.table import Table
+from quorate.core.tables.values import Item
+from quorate.data.session import Session
+from quorate.data.tables import streams
+from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.storage import ITEMS, load, transact
+
+DOUBTS_MAX: Final = 10_000
+"""Of one node. After so many unknown outcomes, only the retries of further writes add their records."""
+
+
+def doubt(catalog: Catalog, table: Table, item: Item) -> None:
+    """Remember a write with an unknown outcome for `settle_doubts`."""
+    if len(catalog.doubts) < DOUBTS_MAX:
+        catalog.doubts.append((table, table.key_attributes(item)))
+
+
+async def settle_doubts(session: Session, catalog: Catalog) -> None:
+    """Stops at the first failure. That write is the last in the next round."""
+    for _ in range(len(catalog.doubts)):
+        table, key = catalog.doubts.popleft()
+        if isinstance(await session.fork().outcome(_settle(session.fork(), catalog, table, key)), Failure):
+            catalog.doubts.append((table, key))
+            return
+        await session.pause()
+
+
+async def _settle(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
+    if await _present(session, catalog, table) is not None:
+        # This changes no item. As a repeat it takes a new ballot, so the write is then either done or impossible.
+        await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))
+        await record_if_missed(session, catalog, table, key)
+
+
+async def record_if_missed(
+    session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
+) -> None:
+    """`record` an item that was written by the description `used`, if the table has got a stream since."""
+    table = await _present(session, catalog, used)
+    if table is not None and table.stream not in (None, used.stream):
+        await record(session, table, item, change)
+
+
+async def _present(session: Session, catalog: Catalog, used: Table) -> Table | None:
+    table = await catalog.find(session, used.name)
+    return table if table is not None and table.id == used.id and not table.deleting else None
+
+
+async def record(
+    session: Session, table: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
+) -> None:
+    """Add a record of what an item holds now. `change`: the item before and after the write, if that is known."""
+    key, head = table.key_of(item), streams.head_for(table, item)
+    assert head is not None, "the table has a stream"
+
+    async def body(inside: Session) -> None:
+        new = await load(inside, key, ITEMS)
+        old = change[0] if change is not None and change[1] == new else new
+        if old is None and new is None:
+            old = table.key_attributes(item)
+        await streams.append(inside, head, [streams.record_of(table, old, new, inside.now_ms(), expired=False)])
+
+    await transact(session, [key, head], body)

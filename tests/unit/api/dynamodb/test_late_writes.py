@@ -1,0 +1,170 @@
+"""Writes that stall: a new stream, feed or index gets them, and they do not fail their own condition."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.api.dynamodb.service import Reply
+from quorate.data.tables.receipts import Attempt
+from tests.unit.api.dynamodb.test_protection import BUCKET, call
+from tests.unit.api.dynamodb.test_streams import stream
+from tests.unit.table_cluster import TABLE, Document, TableCluster, index, item, values
+
+KEYS = [str(number) for number in range(12)]
+WRITES: dict[str, Callable[[str], tuple[str, Document]]] = {
+    "put": lambda key: ("PutItem", {"Item": item(pk=key, n=1)}),
+    "conditional put": lambda key: (
+        "PutItem",
+        {"Item": item(pk=key, n=1), "ConditionExpression": "n = :n", **values(n=0)},
+    ),
+    "delete": lambda key: ("DeleteItem", {"Key": item(pk=key)}),
+    "addition": lambda key: ("UpdateItem", {"Key": item(pk=key), "UpdateExpression": "ADD n :n", **values(n=1)}),
+    "batch": lambda key: (
+        "BatchWriteItem",
+        {"RequestItems": {TABLE: [{"PutRequest": {"Item": item(pk=key + more, n=1)}} for more in ("", "+")]}},
+    ),
+}
+
+
+class StalledStore:
+    """A node whose puts wait until the test sends them."""
+
+    def __init__(self, node: Any) -> None:
+        self._node = node
+        self.kept: list[Callable[[], None]] = []
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._node, name)
+
+    def put(self, request: Any, reply: Any) -> None:
+        if self.kept:
+            self._node.put(request, reply)
+        else:
+            self.kept.append(partial(self._node.put, request, reply))
+
+
+@pytest.fixture
+def filled(cluster: TableCluster) -> TableCluster:
+    cluster.create()
+    for key in KEYS:
+        cluster.ask("PutItem", Item=item(pk=key, n=0))
+    return cluster
+
+
+def send(cluster: TableCluster, write: str, key: str, node: int = 1, is_retry: bool = False) -> list[Reply]:
+    operation, request = WRITES[write](key)
+    return cluster.send(operation, {"TableName": TABLE, **request}, node, attempt=Attempt(key, is_retry))
+
+
+def stall(cluster: TableCluster, write: str) -> Callable[[], Reply]:
+    """Stop a write just after its node has checked the table. The result lets it continue."""
+    database = cluster.parts(1)[0]
+    database.store = stalled = StalledStore(database.store)  # type: ignore[assignment]
+    replies = cluster.send(WRITES[write]("0")[0], {"TableName": TABLE, **WRITES[write]("0")[1]})
+    database.store = cluster.nodes[1]
+    cluster.until(lambda: stalled.kept)
+
+    def resume() -> Reply:
+        stalled.kept[0]()
+        cluster.until(lambda: replies)
+        return replies[0]
+
+    return resume
+
+
+def interrupt(cluster: TableCluster, write: str) -> list[list[Reply]]:
+    """Cut node 1 off while its writes are at different steps."""
+    replies = []
+    for key in KEYS:
+        replies.append(send(cluster, write, key))
+        cluster.world.run(0.3)
+    cluster.cut(1, 2)
+    cluster.cut(1, 3)
+    return replies
+
+
+def table_at(cluster: TableCluster, node: int) -> dict[str, Document]:
+    return {one["pk"]["S"]: one for one in cluster.items(node=node)}
+
+
+def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
+    """Enable a stream and scan the table. The result applies the stream to that scan."""
+    arn = cluster.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    copy = table_at(cluster, 2)
+
+    def replayed() -> dict[str, Document]:
+        for change in (record["dynamodb"] for record in cluster.records(arn, node=2)):
+            copy[change["Keys"]["pk"]["S"]] = change.get("NewImage")
+        return {key: one for key, one in copy.items() if one}
+
+    return replayed
+
+
+@pytest.mark.parametrize("write", ["put", "conditional put", "delete", "addition"])
+def test_a_write_that_stalls_while_a_stream_is_enabled_is_in_it(filled: TableCluster, write: str) -> None:
+    resume = stall(filled, write)
+    replayed = start_copy(filled)
+    assert replayed()["0"] == item(pk="0", n=0)
+    assert resume().status == 200
+    assert replayed() == table_at(filled, 2)
+
+
+@pytest.mark.parametrize("write", ["put", "delete", "batch"])
+@pytest.mark.parametrize("is_retried", [True, False])
+def test_a_write_that_is_decided_after_its_failure_is_in_a_new_stream(
+    filled: TableCluster, write: str, is_retried: bool
+) -> None:
+    replies = interrupt(filled, write)
+    filled.world.run(2_000)
+    replayed = start_copy(filled)
+    before = replayed()
+    filled.heal(introduced=True)
+    filled.world.run(2_000)
+    assert table_at(filled, 1) != before, "a write that only node 1 had is decided now"
+    if is_retried:
+        failed = [key for key, (reply,) in zip(KEYS, replies, strict=True) if reply.status != 200]
+        retries = [send(filled, write, key, node=3, is_retry=True) for key in failed]
+        filled.until(lambda: all(retries))
+    else:
+        filled.keep_up()
+    assert replayed() == table_at(filled, 2)
+
+
+def test_a_stalled_write_is_in_a_new_index_and_a_new_feed(filled: TableCluster) -> None:
+    resume = stall(filled, "put")
+    kinds = [{"AttributeName": "n", "AttributeType": "N"}]
+    filled.ask("UpdateTable", 2, AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_n", "n")}])
+    call(filled, "KV.FEED", "ON", BUCKET)
+    filled.world.run(3_000)
+    cursor = call(filled, "KV.CHANGES", BUCKET, "CURSOR", "now")[0].decode()
+    assert resume().status == 200
+    assert filled.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=1)) == [item(pk="0", n=1)]
+    assert len(call(filled, "KV.CHANGES", BUCKET, "CURSOR", cursor)[1]) == 1
+
+
+@pytest.mark.parametrize("has_stream", [False, True])
+@pytest.mark.parametrize("lost_node", [1, 2])
+def test_a_write_that_nodes_repeat_does_not_fail_its_own_condition(
+    filled: TableCluster, has_stream: bool, lost_node: int
+) -> None:
+    if has_stream:
+        filled.ask("UpdateTable", **stream())
+    for step_ms in (0.3, 0.7):
+        filled.ask("DescribeTable")
+        keys, replies = [f"{step_ms} {key}" for key in KEYS], []
+        for key in keys:
+            put = {"TableName": TABLE, "Item": item(pk=key), "ConditionExpression": "attribute_not_exists(pk)"}
+            replies.append(filled.send("PutItem", put))
+            filled.world.run(step_ms)
+        for other in {1, 2, 3} - {lost_node}:
+            filled.cut(lost_node, other)
+        filled.world.run(300)
+        filled.heal(introduced=True)
+        filled.until(partial(all, replies))
+        assert "ConditionalCheckFailedException" not in [reply.error for (reply,) in replies]
+        stored = table_at(filled, 3)
+        assert all((key in stored) == (reply.status == 200) for key, (reply,) in zip(keys, replies, strict=True))
