@@ -11,15 +11,14 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import json
 import statistics
 import subprocess
 import tempfile
 import time
-import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +30,8 @@ CLIENTS = 16
 KEYS = 800
 QUERIES = 100
 VALUE = "v" * 100
+ID_MARK = b"0" * 36
+IDS = itertools.count()
 SIGNED = (
     "X-Amz-Date: 20260101T000000Z\r\nContent-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 "
     "Credential=any/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0\r\n"
@@ -42,7 +43,7 @@ def http(method: str, path: str, body: str = "", headers: str = "") -> bytes:
 
 
 def call(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
-    attempt = f"amz-sdk-invocation-id: {uuid.uuid4()}\r\namz-sdk-request: attempt=1\r\n"
+    attempt = f"amz-sdk-invocation-id: {ID_MARK.decode()}\r\namz-sdk-request: attempt=1\r\n"
     return http("POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNED}")
 
 
@@ -75,7 +76,7 @@ async def connection(address: str) -> AsyncIterator[Callable[[bytes], Any]]:
     reader, writer = await asyncio.open_connection(host, int(port))
 
     async def ask(request: bytes) -> bytes:
-        writer.write(request)
+        writer.write(request.replace(ID_MARK, b"%036d" % next(IDS), 1))  # As in an SDK, each request has its own id.
         head = (await reader.readuntil(b"\r\n\r\n")).lower()
         body = await reader.readexactly(int(head.partition(b"content-length:")[2].partition(b"\r")[0] or 0))
         if head[9:10] != b"2":
@@ -144,7 +145,7 @@ async def time_queries(addresses: list[str], items: int) -> None:
     for what, name, attribute in (("the table", None, "pk"), ("a global index", "by_g", "g")):
         times: dict[str, list[float]] = {table: [] for table in sizes}
         async with connection(addresses[0]) as ask:
-            for turn, (table, size) in product(range(QUERIES), sizes.items()):
+            for turn, (table, size) in itertools.product(range(QUERIES), sizes.items()):
                 condition = {
                     "KeyConditionExpression": f"{attribute} = :p",
                     "ExpressionAttributeValues": {":p": key(turn * 7919 % size)["pk"]},

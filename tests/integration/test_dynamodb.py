@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 from contextlib import suppress
 from decimal import Decimal
@@ -60,6 +61,11 @@ def records(cluster: Cluster, arn: str) -> list[Any]:
     return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]
 
 
+def compress(params: dict[str, Any], **_: Any) -> None:
+    params["body"] = gzip.compress(params["body"])
+    params["headers"]["Content-Encoding"] = "gzip"
+
+
 def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Cluster) -> None:
     resource = _SESSION.resource("dynamodb", **options(shared_cluster))
     more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **stream()}
@@ -81,6 +87,8 @@ def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Clust
     other.meta.events.register_first("needs-retry", lambda attempts, **_: 0 if attempts == 1 else None)  # A lost reply.
     reply = other.update_item(**add("p", 1, Key=item(pk="p", sk=0), ReturnValues="UPDATED_NEW")["Update"])
     assert (reply["ResponseMetadata"]["RetryAttempts"], reply["Attributes"]) == (1, item(n=1))
+    tagged = other.tag_resource(ResourceArn=table.table_arn, Tags=[{"Key": "a", "Value": "b"}])
+    assert tagged["ResponseMetadata"]["HTTPHeaders"]["content-length"] == "0"
     table.delete()
     table.wait_until_not_exists()
 
@@ -121,6 +129,8 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
     client = _SESSION.client("dynamodb", **options(cluster, 1, key_id, secret))
     client.create_table(**definition())
     client.put_item(TableName="things", Item=item(pk="é"))
+    client.meta.events.register("before-call.dynamodb.GetItem", compress)
+    assert client.get_item(TableName="things", Key=item(pk="é"))["Item"] == item(pk="é")
     assert refusal("any", "any") == "UnrecognizedClientException"
     assert refusal(key_id, "wrong") == "InvalidSignatureException"
     assert refusal(key_id, secret, "other") == "AccessDeniedException"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from quorate.api.dynamodb.shapes import Shape
 from quorate.core.tables.table import Table
 from quorate.data.rights import Need
@@ -14,12 +16,16 @@ from quorate.data.tables.receipts import Attempt
 
 Document = dict[str, Any]
 
+NO_BODY: Final[Document] = {}
+"""An operation that returns this very object has a reply without a body."""
 ACCOUNT: Final = "000000000000"
 TEXT: Final = Shape(str)
 FLAG: Final = Shape(bool)
 POSITIVE: Final = Shape(int, 1)
 NAME: Final = Shape(str, 3, 255, is_name=True)
 TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
+ITEM_TABLE_NAME: Final = replace(TABLE_NAME, name_check="first")
+"""In a request for items, except for updates and transactions."""
 ATTRIBUTES: Final = Shape(dict)
 """An item, a key or a value. `core.tables.values` checks it."""
 

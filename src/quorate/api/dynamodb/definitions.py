@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -185,7 +186,8 @@ def _unchanged(what: str, throughput: Document) -> str:
 def _definitions(given: Sequence[Document]) -> dict[str, str]:
     kinds = {one["AttributeName"]: one["AttributeType"] for one in given}
     if len(kinds) < len(given):
-        raise invalid("Cannot have two attributes with the same name")
+        name, _ = Counter([one["AttributeName"] for one in given]).most_common(1)[0]
+        raise invalid_parameter(f"Duplicate AttributeName in AttributeDefinitions: {name}")
     return kinds
 
 

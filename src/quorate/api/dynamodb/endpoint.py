@@ -17,7 +17,8 @@ from aiohttp import web
 from multidict import MultiMapping
 
 from quorate.api.dynamodb import service
-from quorate.api.dynamodb.call import Call
+from quorate.api.dynamodb.call import NO_BODY, Call
+from quorate.api.dynamodb.compression import NOT_DECOMPRESSED, decompressed
 from quorate.api.dynamodb.retries import Retries
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
@@ -99,9 +100,13 @@ class Endpoint:
             caller = self._caller(connection, headers)
             call = http.Call(server, connection, request, request_id, {}, Need.NOTHING, caller.login)
             try:
-                body = await read_body(call, REQUEST_BYTES_MAX)
+                body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
                 caller = caller._replace(login=call.login)
-                operation = self._admit(connection, caller, request.raw_path, headers, body, request_id)
+                self._verify(connection, caller, request.raw_path, headers, body)
+                if "Content-Encoding" in headers:
+                    body = decompressed(headers["Content-Encoding"], body)
+                    call.hold(len(body))
+                operation = self._work(connection, caller, headers, body, request_id)
                 reply: Reply = await http.answer_of(steps.run, operation)
             finally:
                 server.release(call)
@@ -135,7 +140,8 @@ class Endpoint:
 
         try:
             caller = self._caller(connection, headers)
-            operation = self._admit(connection, caller, "/", headers, body, request_id)
+            self._verify(connection, caller, "/", headers, body)
+            operation = self._work(connection, caller, headers, body, request_id)
         except (TableError, Problem) as error:
             send(_refusal(error), is_refused=True)
         else:
@@ -153,16 +159,10 @@ class Endpoint:
             server.guard.check_host(host)
         return _Caller(login, signature, secret)
 
-    def _admit(
-        self,
-        connection: HttpConnection,
-        caller: _Caller,
-        path: str,
-        headers: MultiMapping[str],
-        body: bytes,
-        request_id: str,
-    ) -> Operation[Reply]:
-        """The work of a request. Raises `TableError` if its signature is wrong."""
+    def _verify(
+        self, connection: HttpConnection, caller: _Caller, path: str, headers: MultiMapping[str], body: bytes
+    ) -> None:
+        """Raises `TableError` if the signature is wrong."""
         server, (login, signature, secret) = self._server, caller
         try:
             if secret:
@@ -170,6 +170,11 @@ class Endpoint:
         except TableError:
             server.logins.audit.login(login.account.name, connection.address, "wrong signature")
             raise
+
+    def _work(
+        self, connection: HttpConnection, caller: _Caller, headers: MultiMapping[str], body: bytes, request_id: str
+    ) -> Operation[Reply]:
+        server, (login, signature, _) = self._server, caller
         server.welcome(connection, login)
         session = _ClientSession(server.database, login.account)
         session.logins, session.login, session.connection = server.logins, login, connection
@@ -184,7 +189,7 @@ class Endpoint:
         self._server.store.count("dynamodb_requests")
         if reply.error:
             self._server.store.count("dynamodb_refusals" if reply.status < 500 else "dynamodb_failures")
-        return encode(reply.document)
+        return b"" if reply.document is NO_BODY else encode(reply.document)
 
     def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
         """Whose key the request names, and that key's secret."""
@@ -215,7 +220,7 @@ class Endpoint:
 
 def _refusal(error: TableError | Problem) -> Reply:
     if isinstance(error, TableError):
-        return error_reply(error)
+        return error_reply(error, 500 if error.kind == NOT_DECOMPRESSED else 400)
     return error_reply(TableError(_PROBLEMS.get(error.status, service.ACCESS_DENIED), error.detail), error.status)
 
 

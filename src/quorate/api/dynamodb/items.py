@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.dynamodb import legacy
-from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.shapes import one_of, structure, violations
+from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
 from quorate.core.tables.errors import TableError, invalid, invalid_parameter
 from quorate.core.tables.table import check_size
 from quorate.core.tables.values import Item, checked_item
@@ -51,9 +51,10 @@ class Parsed(NamedTuple):
 
 def parsed_write(kind: int, request: Document) -> Parsed:
     """Raises `TableError`."""
-    item = checked_item(request["Item" if kind == PUT else "Key"])
+    if kind == PUT:
+        return Parsed(kind, request, checked_item(request["Item"]), clauses_of(request, "ConditionExpression"))
     clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
-    return Parsed(kind, request, item, clauses)
+    return Parsed(kind, request, checked_item(request["Key"]), clauses)
 
 
 async def checked_write(call: Call, parsed: Parsed) -> Write:
@@ -128,31 +129,33 @@ def _returned(wanted: str, write: Write, written: Written) -> Item | None:
     return project(item, [one.path for one in write.actions if wanted == "UPDATED_OLD" or one.verb != "REMOVE"])
 
 
-CONDITION: Final = {
-    "TableName": TABLE_NAME,
+_CONDITION: Final = {
     "ConditionExpression": TEXT,
     "ReturnValuesOnConditionCheckFailure": one_of("ALL_OLD", "NONE"),
     **PLACEHOLDERS,
 }
-_WRITE: Final = {
-    **CAPACITY,
-    **CONDITION,
+CONDITION: Final = {"TableName": TABLE_NAME, **_CONDITION}
+# An error lists the bad members of a request in the order of its shape. These orders are DynamoDB's.
+_FIRST: Final[dict[str, Shape]] = {
+    "TableName": ITEM_TABLE_NAME,
     "ReturnValues": one_of("ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"),
-    **METRICS,
-    "Expected": legacy.EXPECTED,
     "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
 }
-_UPDATE: Final = {"UpdateExpression": TEXT, "AttributeUpdates": legacy.ATTRIBUTE_UPDATES}
+_LAST: Final = {**_CONDITION, **CAPACITY, **METRICS, "Expected": legacy.EXPECTED}
+_UPDATE: Final = {
+    **CAPACITY,
+    **_FIRST,
+    **_LAST,
+    "TableName": TABLE_NAME,
+    "UpdateExpression": TEXT,
+    "AttributeUpdates": legacy.ATTRIBUTE_UPDATES,
+}
+_GET: Final = {**CAPACITY, "TableName": ITEM_TABLE_NAME, "Key": ATTRIBUTES, "ConsistentRead": FLAG, **PROJECTION}
 OPERATIONS: Final = {
-    "GetItem": Operation(
-        get_item,
-        structure(
-            "TableName", "Key", **CAPACITY, TableName=TABLE_NAME, Key=ATTRIBUTES, ConsistentRead=FLAG, **PROJECTION
-        ),
+    "GetItem": Operation(get_item, structure("TableName", "Key", **_GET)),
+    "PutItem": Operation(partial(write_item, PUT), structure("TableName", "Item", **_FIRST, Item=ATTRIBUTES, **_LAST)),
+    "DeleteItem": Operation(
+        partial(write_item, DELETE_ITEM), structure("TableName", "Key", **_FIRST, **_LAST, Key=ATTRIBUTES)
     ),
-    "PutItem": Operation(partial(write_item, PUT), structure("TableName", "Item", **_WRITE, Item=ATTRIBUTES)),
-    "DeleteItem": Operation(partial(write_item, DELETE_ITEM), structure("TableName", "Key", **_WRITE, Key=ATTRIBUTES)),
-    "UpdateItem": Operation(
-        partial(write_item, UPDATE), structure("TableName", "Key", **_WRITE, Key=ATTRIBUTES, **_UPDATE)
-    ),
+    "UpdateItem": Operation(partial(write_item, UPDATE), structure("TableName", "Key", **_UPDATE, Key=ATTRIBUTES)),
 }

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.api.dynamodb import legacy
-from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, POSITIVE, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
@@ -188,7 +188,7 @@ _READ: Final = {
     "Select": one_of("SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"),
     "IndexName": NAME,
     **CAPACITY,
-    "TableName": TABLE_NAME,
+    "TableName": ITEM_TABLE_NAME,
     "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
     **PROJECTION,
     **PLACEHOLDERS,

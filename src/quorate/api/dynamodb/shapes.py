@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,8 @@ class Shape(msgspec.Struct, frozen=True):
     """Of a number, or of the length of anything else."""
     choices: tuple[str, ...] = ()
     is_name: bool = False
+    name_check: Literal["all", "first", "utf-16"] = "all"
+    """How a bad name is reported: with all rules that it breaks, with the first, or by its length in UTF-16."""
     may_be_arn: bool = False
     members: Mapping[str, Shape] | None = None
     """Of a structure."""
@@ -157,9 +159,17 @@ def _broken_rules(shape: Shape, value: Any) -> list[str]:
         return [] if value in shape.choices else [f"satisfy enum value set: [{', '.join(shape.choices)}]"]
     if shape.may_be_arn and not value:
         return ["have length greater than or equal to 1"]
+    if not shape.is_name or _NAME.fullmatch(value):
+        return _broken_bounds(shape, value)
+    pattern = f"satisfy regular expression pattern: {_NAME.pattern}"
+    if shape.name_check == "utf-16":
+        return [*_broken_bounds(shape, value.encode("utf-16-le")[::2]), pattern]
+    bounds = _broken_bounds(shape, value)
+    return bounds if bounds and shape.name_check == "first" else [pattern, *bounds]
+
+
+def _broken_bounds(shape: Shape, value: Any) -> list[str]:
     rules = []
-    if shape.is_name and not _NAME.fullmatch(value):
-        rules.append(f"satisfy regular expression pattern: {_NAME.pattern}")
     if shape.low is not None or shape.high is not None:
         measure, amount = ("value", value) if shape.kind is int else ("length", len(value))
         if shape.low is not None and amount < shape.low:

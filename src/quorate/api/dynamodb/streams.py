@@ -30,6 +30,8 @@ async def list_streams(call: Call, request: Document) -> Document:
     else:
         tables = await call.catalog.all(call.session)
     start = _STREAM_ARN.fullmatch(request.get("ExclusiveStartStreamArn", ""))
+    if start is None and "ExclusiveStartStreamArn" in request:
+        raise invalid("Invalid ExclusiveStartStreamArn")
     found = [
         {"StreamArn": stream_arn(call, table, stream), "TableName": table.name, "StreamLabel": stream_label(stream)}
         for table in tables

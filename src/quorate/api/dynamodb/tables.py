@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_128_digest
 
 from quorate.api.dynamodb import definitions
-from quorate.api.dynamodb.call import FLAG, NAME, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, structure
 from quorate.core.tables import limits
@@ -38,8 +38,10 @@ async def describe_table(call: Call, request: Document) -> Document:
 async def update_table(call: Call, request: Document) -> Document:
     if not any(value != [] for name, value in request.items() if name not in ("TableName", "AttributeDefinitions")):
         raise invalid(
-            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or "
-            "SSESpecification or ReplicaUpdates is required"
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates, "
+            "SSESpecification, ReplicaUpdates, MultiAccountReplicaReady, ReplicaTransitRoleArn, "
+            "MultiRegionConsistency, DeletionProtectionEnabled, OnDemandThroughput, WarmThroughput or TableClass "
+            "is required"
         )
     before: list[Table] = []
 
@@ -94,7 +96,7 @@ async def tag_resource(call: Call, request: Document) -> Document:
     if not request["Tags"]:
         raise invalid("Atleast one Tag needs to be provided as Input.")
     await call.catalog.change(call.session, name, lambda table: definitions.with_tags(table, request["Tags"]))
-    return {}
+    return NO_BODY
 
 
 async def untag_resource(call: Call, request: Document) -> Document:
@@ -106,7 +108,7 @@ async def untag_resource(call: Call, request: Document) -> Document:
         return replace(table, tags={key: value for key, value in table.tags.items() if key not in removed})
 
     await call.catalog.change(call.session, name, change)
-    return {}
+    return NO_BODY
 
 
 async def list_tags_of_resource(call: Call, request: Document) -> Document:
@@ -182,6 +184,7 @@ def _nothing_listed(member: str) -> Operation:
     return Operation(run, structure())
 
 
+_TABLE_NAME: Final = replace(TABLE_NAME, name_check="utf-16")
 _ATTRIBUTE: Final = Shape(str, 1, 255)
 _NUMBER: Final = Shape(int, high=2**63 - 1)
 _KEY_ELEMENT: Final = named(
@@ -214,7 +217,7 @@ _DEFINITION: Final = {
     "AttributeDefinitions": list_of(
         structure("AttributeName", "AttributeType", AttributeName=_ATTRIBUTE, AttributeType=one_of("B", "N", "S"))
     ),
-    "TableName": TABLE_NAME,
+    "TableName": _TABLE_NAME,
     "BillingMode": one_of("PROVISIONED", "PAY_PER_REQUEST"),
     **_THROUGHPUTS,
     "StreamSpecification": structure("StreamEnabled", StreamEnabled=FLAG, StreamViewType=_VIEWS),
@@ -234,7 +237,7 @@ _CREATE: Final = structure(
     Tags=_TAGS,
 )
 _UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))
-_NAMED: Final = structure("TableName", TableName=TABLE_NAME)
+_NAMED: Final = structure("TableName", TableName=_TABLE_NAME)
 _ARN: Final = {"ResourceArn": Shape(str, 1, 1_283)}
 _TIME_TO_LIVE: Final = structure(
     "TableName",

@@ -56,7 +56,9 @@ async def transact_write_items(call: Call, request: Document) -> Document:
 
 
 async def _parsed_entry(call: Call, entry: Document) -> Parsed:
-    if len(entry) != 1:
+    if not entry:
+        raise invalid("Invalid Request: TransactWriteRequest should contain Delete or Put or Update request")
+    if len(entry) > 1:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
     await call.session.pause()  # Checking a large item takes a while.
     ((member, request),) = entry.items()

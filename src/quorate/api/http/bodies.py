@@ -5,8 +5,7 @@ its bound a body is refused with 413 and the connection ends, since its rest is 
 is bounded too (`core.admission.client_memory`), and counted as it arrives: a promise takes no memory, so that slow
 uploads which announce much keep nobody out. A body that stops coming is the connection's concern (`HttpConnection`).
 
-Compressed bodies are refused. They would be kept as they came, and readers would not learn of the encoding; and one
-that is unpacked here may grow a thousandfold.
+A compressed body is refused unless the caller decompresses it: it would be stored as it came, without its encoding.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
 Document = TypeVar("Document")
 
 
-async def read_body(call: Call, bytes_max: int) -> bytes:
+async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False) -> bytes:
     """The request's body, of at most `bytes_max` bytes. Raises `Problem`, also if its user has lost the right to the
     call while it came: a body may take as long as it likes."""
     request = call.request
     headers = request.headers
-    if "Content-Encoding" in headers:
+    if "Content-Encoding" in headers and not may_be_compressed:
         raise Problem(
             "unsupported-media-type",
             f"Content-Encoding {headers['Content-Encoding'][:32]} is not kept with a value, so its readers would not "

@@ -29,16 +29,15 @@ def canonical(text: str) -> str:
     sign, whole, fraction, exponent_sign, exponent_digits = match.groups("")
     significant = (whole + fraction).lstrip("0")
     digits = significant.rstrip("0")
-    if not digits:
-        return "0"
-    leading = int(exponent_sign + (exponent_digits or "0")) - len(fraction) + len(significant) - 1
+    exponent = int(exponent_sign + (exponent_digits or "0"))
+    leading = exponent - len(fraction) + len(significant) - 1 if digits else exponent
     if leading > EXPONENT_MAX:
         raise invalid(_OVERFLOW)
     if leading < EXPONENT_MIN:
         raise invalid("Number underflow. Attempting to store a number with magnitude smaller than supported range")
     if len(digits) > DIGITS_MAX:
         raise invalid(f"Attempting to store more than {DIGITS_MAX} significant digits in a Number")
-    return format(Decimal(f"{sign}{digits}E{leading - len(digits) + 1}"), "f")
+    return format(Decimal(f"{sign}{digits}E{leading - len(digits) + 1}"), "f") if digits else "0"
 
 
 def add(one: str, other: str) -> str:
@@ -51,7 +50,8 @@ def subtract(one: str, other: str) -> str:
 
 
 def _result(exact: Decimal) -> str:
-    if len(_EXACT.normalize(exact).as_tuple().digits) > DIGITS_MAX:
+    exact = _EXACT.normalize(exact)
+    if len(exact.as_tuple().digits) > DIGITS_MAX:
         raise invalid(_OVERFLOW)  # DynamoDB's message, although the magnitude may be fine.
     return canonical(str(exact))
 

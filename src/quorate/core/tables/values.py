@@ -61,16 +61,18 @@ def malformed(found: object, expected: type) -> TableError:
 def check_name(name: str) -> None:
     """Raises `TableError`."""
     if not name:
-        raise invalid_parameter("Empty attribute name")
+        raise invalid_parameter("Empty attribute name").formerly("Empty attribute name")
     if len(name) > _SHORT_NAME and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
         raise invalid_parameter(f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes")
 
 
 def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
     """The canonical form of an item or map from a request. Raises `TableError`."""
+    if "" in given:
+        check_name("")
     item = {}
     for name, value in given.items():
-        if not 0 < len(name) <= _SHORT_NAME:
+        if len(name) > _SHORT_NAME:
             check_name(name)
         is_string = type(value) is dict and len(value) == 1 and type(value.get("S")) is str
         item[name] = value if is_string and depth <= NESTING_MAX else checked(value, depth)

@@ -137,12 +137,16 @@ def test_a_write_that_is_decided_after_its_failure_is_in_a_new_stream(
 def test_a_stalled_write_is_in_a_new_index_and_a_new_feed(filled: TableCluster) -> None:
     resume = stall(filled, "put")
     kinds = [{"AttributeName": "n", "AttributeType": "N"}]
-    filled.ask("UpdateTable", 2, AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_n", "n")}])
+    filled.ask(
+        "UpdateTable", 2, AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_n", "n")}]
+    )
     call(filled, "KV.FEED", "ON", BUCKET)
     filled.world.run(3_000)
     cursor = call(filled, "KV.CHANGES", BUCKET, "CURSOR", "now")[0].decode()
     assert resume().status == 200
-    assert filled.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=1)) == [item(pk="0", n=1)]
+    assert filled.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=1)) == [
+        item(pk="0", n=1)
+    ]
     assert len(call(filled, "KV.CHANGES", BUCKET, "CURSOR", cursor)[1]) == 1
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, values
 
 KEY = {"TableName": TABLE, "Key": item(pk="a", sk="b")}
 LONG = "n" * 65_536
@@ -49,6 +49,8 @@ def test_a_bad_request_is_refused(indexed: TableCluster, operation: str, sent: A
 ONE = "1 validation error detected: "
 PUT = {"Item": item(pk="a", sk="b")}
 BAD_FILTER = {"FilterExpression": "a = :v", "ExpressionAttributeValues": {":v": {"N": ""}}}
+BAD_CHOICES = dict.fromkeys(["ConditionalOperator", "ReturnConsumedCapacity", "ReturnValues"], "?")
+PK = {"AttributeName": "pk", "AttributeType": "S"}
 NO_NUMBER = "The parameter cannot be converted to a numeric value"
 
 
@@ -58,6 +60,22 @@ NO_NUMBER = "The parameter cannot be converted to a numeric value"
         ("UpdateItem", {**KEY, "UpdateExpression": "SET n = :a + :b", **values(a=10**50, b=1)}, "Number overflow.*"),
         ("PutItem", {"Item": {"n": {"N": "1e-123456789012"}}}, f"{ONE}Number underflow.*"),
         ("PutItem", {"Item": {"s": {"SS": list("zyzx")}}}, f'{ONE}.*"y", "z", "z", "x".*'),
+        ("PutItem", {"Item": {"n": {"N": "0.0e126"}}}, f"{ONE}Number overflow.*"),
+        ("PutItem", {"Item": {"n": {"N": "-0E-200"}}}, f"{ONE}Number underflow.*"),
+        ("GetItem", {**KEY, "TableName": "?"}, f"{ONE}.* length greater than or equal to 3"),
+        ("UpdateItem", {**KEY, "TableName": "?"}, "2 validation .* pattern: .* length greater than or equal to 3"),
+        ("DescribeTable", {"TableName": "𝄞" * 200}, "2 validation .* less than or equal to 255; .* pattern: .*"),
+        ("PutItem", BAD_CHOICES, "4 .*'returnValues'.*'conditionalOperator'.*'item'.*'returnConsumedCapacity'.*"),
+        ("UpdateItem", BAD_CHOICES, "4 .*'returnConsumedCapacity'.*'returnValues'.*'conditionalOperator'.*'key'.*"),
+        ("DeleteItem", BAD_CHOICES, "4 .*'returnValues'.*'conditionalOperator'.*'returnConsumedCapacity'.*'key'.*"),
+        ("CreateTable", definition(AttributeDefinitions=2 * [PK]), ".*Duplicate AttributeName.*: pk"),
+        ("ListStreams", {"ExclusiveStartStreamArn": "a" * 40}, "Invalid ExclusiveStartStreamArn"),
+        ("TransactWriteItems", {"TransactItems": [{}]}, "Invalid Request: .*"),
+        (
+            "TransactWriteItems",
+            {"TransactItems": [{"Delete": KEY | {"Key": {"a": {}, "": {}}}}]},
+            "Empty attribute name",
+        ),
         ("DeleteItem", {**KEY, **values(v=1)}, f"{ONE}.* when using expressions"),
         ("Query", {"KeyConditionExpression": "pk = :v", **BAD_FILTER}, f"{NO_NUMBER}: "),
         ("Scan", BAD_FILTER, f"ExpressionAttributeValues contains invalid value: {NO_NUMBER} for key :v"),
@@ -77,3 +95,9 @@ def test_programs_that_match_on_messages_get_those_of_dynamodb(
 ) -> None:
     with pytest.raises(Refused, match=f"^ValidationException: {message}$"):
         indexed.ask(operation, **sent)
+
+
+def test_a_difference_of_tiny_numbers_may_be_zero(indexed: TableCluster) -> None:
+    tiny = {"ExpressionAttributeValues": {":v": {"N": "1.5e-130"}}}
+    reply = indexed.ask("UpdateItem", **KEY, UpdateExpression="SET n = :v - :v", ReturnValues="UPDATED_NEW", **tiny)
+    assert reply["Attributes"] == item(n=0)

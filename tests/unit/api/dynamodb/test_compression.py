@@ -1,0 +1,47 @@
+"""Compressed requests."""
+
+from __future__ import annotations
+
+import gzip
+import zlib
+
+import pytest
+
+from quorate.api.dynamodb.compression import decompressed
+from quorate.core.tables.errors import TableError
+from quorate.core.tables.limits import REQUEST_BYTES_MAX
+
+PACKED = gzip.compress(b"ab")
+
+
+@pytest.mark.parametrize(
+    ("encoding", "body"),
+    [("gzip", PACKED), ("GZIP", gzip.compress(b"a") + gzip.compress(b"b")), ("deflate", zlib.compress(b"ab"))],
+    ids=["gzip", "two parts", "deflate"],
+)
+def test_a_body_is_decompressed(encoding: str, body: bytes) -> None:
+    assert decompressed(encoding, body) == b"ab"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "body"),
+    [
+        ("br", PACKED),
+        ("deflate", PACKED),
+        ("gzip", b""),
+        ("gzip", PACKED[:-1]),
+        ("gzip", PACKED + b"ab"),
+        ("gzip", PACKED * 99),
+    ],
+    ids=["unknown", "wrong", "empty", "short", "long", "many parts"],
+)
+def test_a_bad_body_is_refused(encoding: str, body: bytes) -> None:
+    with pytest.raises(TableError):
+        decompressed(encoding, body)
+
+
+def test_all_parts_together_have_the_limit_of_a_request() -> None:
+    half = gzip.compress(bytes(REQUEST_BYTES_MAX // 2), compresslevel=1)
+    assert len(decompressed("gzip", 2 * half)) == REQUEST_BYTES_MAX
+    with pytest.raises(TableError, match="more than"):
+        decompressed("gzip", 2 * half + PACKED)
