@@ -76,7 +76,7 @@ class TableCluster(MembershipCluster):
         super().__init__(size, **more)
 
     def parts(self, node: int) -> tuple[Database, Catalog]:
-        if node not in self._parts or self._parts[node][0].store is not self.nodes[node]:
+        if node not in self._parts or self._parts[node][1].node is not self.nodes[node]:
             ports = self.ports[node]
             self._parts[node] = Database(self.nodes[node], ports, ports, ports.random), Catalog(self.nodes[node])
         return self._parts[node]

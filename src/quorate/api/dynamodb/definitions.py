@@ -19,6 +19,8 @@ ON_DEMAND: Final = "PAY_PER_REQUEST"
 ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
 """Among the settings of a table whose billing mode was changed."""
 THROUGHPUT: Final = "ProvisionedThroughput"
+_ON_DEMAND_UNITS: Final = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
+"""The warm throughput of a new on-demand table."""
 UNSUPPORTED: Final = (
     "ResourcePolicy",
     "ReplicaUpdates",
@@ -45,6 +47,7 @@ def new_table(request: Document, table_id: str, now_ms: int) -> Table:
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in request:
         both = "ReadCapacityUnits and WriteCapacityUnits must both be specified"
         raise invalid_parameter(f"{both} when BillingMode is PROVISIONED")
+    _check_warm_throughput("table", request, settings)
     kinds = _definitions(request["AttributeDefinitions"])
     if len(request["KeySchema"]) > len(kinds):
         raise invalid("Invalid KeySchema: Some index key attribute have no definition")
@@ -90,6 +93,7 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
         and settings == table.settings
     ):
         raise invalid(_unchanged("table", request[THROUGHPUT]))
+    _check_warm_throughput("table", request, settings, table.settings)
     if settings["BillingMode"] != table.settings["BillingMode"]:
         before_ms = settings.get(ON_DEMAND_SINCE, table.created_ms)
         settings[ON_DEMAND_SINCE] = now_ms if settings["BillingMode"] == ON_DEMAND else before_ms
@@ -171,6 +175,28 @@ def _settings(before: Document, request: Document) -> Document:
     return settings
 
 
+def warm_throughput(settings: Document) -> dict[str, int]:
+    """Of a table or a global index."""
+    units = settings.get(THROUGHPUT, _ON_DEMAND_UNITS)
+    initial = {f"{kind}UnitsPerSecond": units[f"{kind}CapacityUnits"] for kind in ("Read", "Write")}
+    return {**initial, **settings.get("WarmThroughput", {})}
+
+
+def _check_warm_throughput(what: str, request: Document, settings: Document, before: Document | None = None) -> None:
+    """`settings` include the request's. `before`: the earlier ones, unless the table or index is new."""
+    lowest = warm_throughput(_without(settings, "WarmThroughput") if before is None else before)
+    for name, units in request.get("WarmThroughput", {}).items():
+        if units >= lowest[name]:
+            continue
+        if before is not None:
+            bound = "current WarmThroughput, decreasing WarmThroughput is not supported"
+        elif THROUGHPUT in settings:
+            bound = f"{name.removesuffix('UnitsPerSecond')}CapacityUnits of {THROUGHPUT}"
+        else:
+            bound = "initial throughput for OnDemand"
+        raise invalid_parameter(f"Requested {name} for WarmThroughput for {what} is lower than {bound}")
+
+
 def _unchanged(what: str, throughput: Document) -> str:
     amounts = [
         f"Current {name} provisioned for the {what}: {units}. Requested {name}: {units}."
@@ -231,6 +257,7 @@ def _with_index(table: Table, given: Document, kinds: Mapping[str, str], local: 
         )
     index = Index(name, schema, local, projection, tuple(included), _settings({}, given))
     _check_index_throughput(table, index)
+    _check_warm_throughput(f"index {name}", given, index.settings)
     if table.index(name):
         raise invalid_parameter(f"Duplicate index name: {name}")
     indexes = (*table.indexes, index)
@@ -293,6 +320,7 @@ def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str])
             raise not_found(f"Index {name} for table {table.name}")
         changed = replace(index, settings=_settings(index.settings, given))
         _check_index_throughput(table, changed)
+        _check_warm_throughput(f"index {name}", given, changed.settings, index.settings)
         if verb == "Update" and changed == index and THROUGHPUT in given:
             raise invalid(_unchanged(f"index {name}", given[THROUGHPUT]))
         indexes = [changed if one is index else one for one in table.indexes if verb == "Update" or one is not index]

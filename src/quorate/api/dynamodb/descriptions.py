@@ -5,11 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from quorate.api.dynamodb.call import Call, Document
-from quorate.api.dynamodb.definitions import ON_DEMAND, ON_DEMAND_SINCE, THROUGHPUT, attribute_types
+from quorate.api.dynamodb.definitions import ON_DEMAND, ON_DEMAND_SINCE, THROUGHPUT, attribute_types, warm_throughput
 from quorate.core.tables.table import Index, KeySchema, Stream, Table
-
-_ON_DEMAND_WARMTH = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
-"""What DynamoDB reports for a new table."""
 
 
 def key_schema(schema: KeySchema) -> list[Document]:
@@ -78,10 +75,8 @@ def describe_index(call: Call, table: Table, index: Index, status: str) -> Docum
 
 def _throughput(settings: Document) -> Document:
     provisioned = settings.get(THROUGHPUT, {"ReadCapacityUnits": 0, "WriteCapacityUnits": 0})
-    units = settings.get(THROUGHPUT, _ON_DEMAND_WARMTH)
-    warm = {"ReadUnitsPerSecond": units["ReadCapacityUnits"], "WriteUnitsPerSecond": units["WriteCapacityUnits"]}
     found = {
         THROUGHPUT: {**provisioned, "NumberOfDecreasesToday": 0},
-        "WarmThroughput": {**warm, **settings.get("WarmThroughput", {}), "Status": "ACTIVE"},
+        "WarmThroughput": {**warm_throughput(settings), "Status": "ACTIVE"},
     }
     return found | {name: value for name, value in settings.items() if name == "OnDemandThroughput"}

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.api.dynamodb import legacy
-from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, POSITIVE, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
@@ -30,8 +30,7 @@ _TURN_ITEMS: Final = 500
 
 
 async def query(call: Call, request: Document) -> Document:
-    if request.get("Limit", 1) < 1:
-        raise unquoted_violation("Limit", "have value greater than or equal to 1")
+    _check_lowest(request, "Limit", 1)
     if "KeyConditions" not in request and "KeyConditionExpression" not in request:
         raise invalid("Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.")
     clauses, start = clauses_of(request, "FilterExpression", "KeyConditionExpression"), _start_of(request)
@@ -60,6 +59,11 @@ async def query(call: Call, request: Document) -> Document:
     return await _page(call, request, clauses, source, table, index)
 
 
+def _check_lowest(request: Document, name: str, lowest: int) -> None:
+    if request.get(name, lowest) < lowest:
+        raise unquoted_violation(name, f"have value greater than or equal to {lowest}")
+
+
 def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
     if not start.startswith(places.prefix):
         raise invalid("The provided starting key is outside query boundaries based on provided conditions")
@@ -69,10 +73,12 @@ def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
 
 
 async def scan(call: Call, request: Document) -> Document:
+    _check_lowest(request, "Limit", 1)
+    _check_lowest(request, "Segment", 0)
     clauses, start = clauses_of(request, "FilterExpression"), _start_of(request)
     segment, total = _segment_of(request)
     if problem := _bad_select(request, clauses):
-        raise invalid(problem)
+        raise violations(problem)
     table, index = await _target(call, request, clauses, start)
     try:
         return await _page(
@@ -93,8 +99,7 @@ def _segment_of(request: Document) -> tuple[int, int]:
         raise invalid(f"The Segment {missing} parameter TotalSegments is present")
     segment, total = request.get("Segment", 0), request.get("TotalSegments", 1)
     if segment >= total:
-        rule = "The Segment parameter is zero-based and must be less than parameter TotalSegments"
-        raise invalid(f"{rule}: Segment: {segment} is not less than TotalSegments: {total}")
+        raise invalid("The Segment parameter is zero-based and must be less than parameter TotalSegments")
     return segment, total
 
 
@@ -117,9 +122,9 @@ async def _target(call: Call, request: Document, clauses: Clauses, start: Item |
         _check_global(request, clauses, table, index)
     if start is not None:
         attributes = dict(table.schema.attributes + (index.schema.attributes if index else ()))
-        if (index or clauses.keys) and attributes.keys() != start.keys():
+        if attributes.keys() != start.keys():
             raise invalid(_BAD_START)
-        if len(attributes) != len(start) or not all(start.get(name, {}).get(kind) for name, kind in attributes.items()):
+        if not all(start.get(name, {}).get(kind) for name, kind in attributes.items()):
             raise invalid(f"{_BAD_START}: {KEY_MISMATCH}")
         table.check_key(table.key_attributes(start))
     return table, index
@@ -195,6 +200,7 @@ _READ: Final = {
     "ConsistentRead": FLAG,
     "ExclusiveStartKey": ATTRIBUTES,
     "FilterExpression": TEXT,
+    "Limit": Shape(int),
 }
 _QUERY: Final = structure(
     "TableName",
@@ -203,14 +209,12 @@ _QUERY: Final = structure(
     KeyConditions=legacy.CONDITIONS,
     KeyConditionExpression=TEXT,
     ScanIndexForward=FLAG,
-    Limit=Shape(int),
 )
 _SCAN: Final = structure(
     "TableName",
     **_READ,
     ScanFilter=legacy.CONDITIONS,
-    Limit=POSITIVE,
     TotalSegments=Shape(int, 1, _SEGMENTS_MAX),
-    Segment=Shape(int, 0, _SEGMENTS_MAX - 1),
+    Segment=Shape(int, high=_SEGMENTS_MAX - 1),
 )
 OPERATIONS: Final = {"Query": Operation(query, _QUERY), "Scan": Operation(scan, _SCAN, has_older_wording=True)}

@@ -188,8 +188,13 @@ def _fits(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
     return value_size(item[attribute.name]) <= most
 
 
+def is_too_large(item: Item) -> bool:
+    # An item's JSON is never smaller than its size, and is much faster to measure.
+    return len(msgspec.json.encode(item)) > limits.ITEM_BYTES_MAX and item_size(item) > limits.ITEM_BYTES_MAX
+
+
 def check_size(item: Item) -> None:
-    if item_size(item) > limits.ITEM_BYTES_MAX:
+    if is_too_large(item):
         raise invalid("Item size has exceeded the maximum allowed size")
 
 

@@ -14,8 +14,8 @@ import msgspec
 from quorate.core.store import Failure
 from quorate.core.tables import TOKEN_BUCKET, limits
 from quorate.core.tables.errors import TableError, invalid, not_found
-from quorate.core.tables.table import Table
-from quorate.core.tables.values import Item, item_size
+from quorate.core.tables.table import Table, is_too_large
+from quorate.core.tables.values import Item
 from quorate.core.users import EVERYTHING
 from quorate.data.keys import Key
 from quorate.data.rights import Need
@@ -262,7 +262,7 @@ def _after(write: Write, old: Item | None) -> Item | None:
     if old is None and not write.creates:
         return None
     new = updated(old or write.item, write.actions)
-    if item_size(new) > limits.ITEM_BYTES_MAX:
+    if is_too_large(new):
         raise invalid(TOO_LARGE)
     # An item may be older than an index, and hold a value that the index cannot take.
     touched = {action.path.parts[0] for action in write.actions}

@@ -50,6 +50,7 @@ ONE = "1 validation error detected: "
 PUT = {"Item": item(pk="a", sk="b")}
 BAD_FILTER = {"FilterExpression": "a = :v", "ExpressionAttributeValues": {":v": {"N": ""}}}
 BAD_CHOICES = dict.fromkeys(["ConditionalOperator", "ReturnConsumedCapacity", "ReturnValues"], "?")
+COLD = {"WarmThroughput": {"ReadUnitsPerSecond": 20_000, "WriteUnitsPerSecond": 3_999}}
 PK = {"AttributeName": "pk", "AttributeType": "S"}
 NO_NUMBER = "The parameter cannot be converted to a numeric value"
 
@@ -69,6 +70,13 @@ NO_NUMBER = "The parameter cannot be converted to a numeric value"
         ("UpdateItem", BAD_CHOICES, "4 .*'returnConsumedCapacity'.*'returnValues'.*'conditionalOperator'.*'key'.*"),
         ("DeleteItem", BAD_CHOICES, "4 .*'returnValues'.*'conditionalOperator'.*'returnConsumedCapacity'.*'key'.*"),
         ("CreateTable", definition(AttributeDefinitions=2 * [PK]), ".*Duplicate AttributeName.*: pk"),
+        ("CreateTable", definition(**COLD), ".*WriteUnitsPerSecond .* for table is lower than initial throughput.*"),
+        ("CreateTable", definition(GlobalSecondaryIndexes=[index("cold", "pk") | COLD]), ".* for index cold is .*"),
+        ("UpdateTable", COLD, ".*decreasing WarmThroughput is not supported"),
+        ("Scan", {"Select": "SPECIFIC_ATTRIBUTES"}, f"{ONE}Must specify .*"),
+        ("Scan", {"Limit": 0}, f"{ONE}Value at 'Limit' .*"),
+        ("Scan", {"Segment": -1, "TotalSegments": 1}, f"{ONE}Value at 'Segment' .*"),
+        ("Scan", {"ExclusiveStartKey": item(pk="a")}, "The provided starting key is invalid"),
         ("ListStreams", {"ExclusiveStartStreamArn": "a" * 40}, "Invalid ExclusiveStartStreamArn"),
         ("TransactWriteItems", {"TransactItems": [{}]}, "Invalid Request: .*"),
         (
