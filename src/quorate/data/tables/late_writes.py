@@ -19,9 +19,10 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.changes import IF_ABSENT
-from quorate.core.store import Failure, PutRequest
+from quorate.core.store import PutRequest
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item
+from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables import streams
 from quorate.data.tables.catalog import Catalog
@@ -37,11 +38,12 @@ def doubt(catalog: Catalog, table: Table, item: Item) -> None:
         catalog.doubts.append((table, table.key_attributes(item)))
 
 
-async def settle_doubts(session: Session, catalog: Catalog) -> None:
-    """Stops at the first failure. That write is the last in the next round."""
+async def settle_doubts(database: Database, catalog: Catalog) -> None:
+    """Stops at the first temporary failure. That write is the last in the next round."""
     for _ in range(len(catalog.doubts)):
-        table, key = catalog.doubts.popleft()
-        if isinstance(await session.fork().outcome(_settle(session.fork(), catalog, table, key)), Failure):
+        session, (table, key) = Session(database), catalog.doubts.popleft()
+        failure = await session.outcome(_settle(session, catalog, table, key))
+        if failure is not None and failure.kind != "caller":
             catalog.doubts.append((table, key))
             return
         await session.pause()
