@@ -21,7 +21,7 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.record import TOMBSTONE, VALUE, Cell, Context, Record, Sibling, check, decode_record, encode_record
 from quorate.core.store import GetResult, got
-from quorate.core.sums import MARKS_KEPT_MS, OLD_MARKS_MAX, mark_cells, with_marks
+from quorate.core.sums import DELIVERY_MS, MARKS_KEPT_MS, OLD_MARKS_MAX, mark_cells, with_marks
 from quorate.core.tombstone_collection import collected
 
 SEEDS = range(8)
@@ -290,13 +290,59 @@ def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) ->
     assert len(mark_cells(here.record.cells)) == (OLD_MARKS_MAX if other == "repaired" else len(fields))
 
 
-def test_a_reset_whose_marks_do_not_fit_is_refused_while_a_replica_is_unreachable() -> None:
-    away, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000))
-    fields = [HASH + b"%d" % number + b"." * 900 for number in range(CELLS_BYTES_MAX // 960)]
-    away.write(1_000, *[Change(ADD, field, 1) for field in fields])
-    here.record = away.record
+def test_old_marks_stay_while_readers_need_them() -> None:
+    there, here = Replica(1, Rules()), Replica(2, Rules())
+    fields = [HASH + b"%d" % number for number in range(2 * OLD_MARKS_MAX)]
+    there.write(1_000, *[Change(ADD, field, 50) for field in fields])
+    here.record = there.record
+    here.write(1_001, Change(CLEAR, b""))
+    there.write(1_002, *[Change(ADD, field, 1) for field in fields])
+    here.record = sync(here.record, there.record)
+    here.write(2 * MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert set(totals(here.read(2 * MARKS_KEPT_MS)).values()) == {1}
+
+
+def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
+    """Two replicas of a hash whose marks would not fit, and its fields. The first has increased each to 50."""
+    there, here = Replica(1, Rules()), Replica(2, Rules())
+    fields = [HASH + b"%d" % number + b"." * 9_000 for number in range(CELLS_BYTES_MAX // 9_060)]
+    there.write(1_000, *[Change(ADD, field, 50) for field in fields])
+    here.record = there.record
+    return there, here, fields
+
+
+@pytest.mark.parametrize("apart_since_ms", [0, 1_000])
+@pytest.mark.parametrize("change", [Change(CLEAR, b""), Change(ASSIGN, EXPIRY, 9_000)])
+def test_a_write_whose_marks_do_not_fit_is_refused(change: Change, apart_since_ms: int) -> None:
+    there, here, _ = with_too_many_counters()
+    here.rules.apart_since_ms = apart_since_ms
     with pytest.raises(CallerError):
-        here.write(1_001, Change(CLEAR, b""))
+        here.write(1_001, change)
+    assert there.write(1_001, change), "an actor needs no marks for its own sums"
+
+
+def test_too_many_counters_are_removed_exactly_in_batches() -> None:
+    there, here, fields = with_too_many_counters()
+    half = len(fields) // 2
+    here.write(1_001, *[Change(REMOVE, field) for field in fields[:half]])
+    there.write(1_002, Change(ADD, fields[0], 1))
+    with pytest.raises(CallerError):
+        here.write(1_003, Change(CLEAR, b""))
+    here.record = sync(here.record, there.record)
+    now_ms = 1_002 + DELIVERY_MS
+    here.write(now_ms, *[Change(REMOVE, field) for field in fields[half:]])
+    there.write(now_ms, *[Change(ADD, field, 1) for field in fields[half:]])
+    assert totals(got(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys([fields[0], *fields[half:]], 1)
+
+
+def test_a_lifetime_leaves_room_for_the_delete_that_follows() -> None:
+    there, here, fields = with_too_many_counters()
+    there.write(1_001, *[Change(REMOVE, field) for field in fields[:100]])
+    here.record = there.record
+    here.set_lifetime(1_002, 9_000)
+    here.write(1_003, Change(CLEAR, b""))
+    there.write(1_004, Change(ADD, fields[-1], 1))
+    assert totals(got(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
 
 
 def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:

@@ -13,6 +13,9 @@ Marks are cells, so they merge like all others. Their number is bounded:
 - An actor removes the marks of its runs that have ended.
 - Marks of actors that never write again would stay. So of those older than `MARKS_KEPT_MS`, a write keeps only the
   latest `OLD_MARKS_MAX`, if all replicas have been reachable for `REPAIR_MS`.
+- All marks of a key take at most `CELLS_BYTES_MAX`. To make room, a write drops those that every replica has had
+  `DELIVERY_MS` to answer. If that is not enough, it is refused.
+The mark of a run that the record still holds is never dropped, because readers need it.
 
 A context carries the totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the coordinator takes
 them from its own record. It refuses the write if that record is older than the context, or a run has grown since.
@@ -42,13 +45,16 @@ MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
 REPAIR_MS: Final = 86_400_000
 """The time that repair gets to deliver the runs of a replica that has returned."""
+DELIVERY_MS: Final = 60_000
+"""The time in which a reset reaches the replicas that are reachable, and their concurrent increments arrive here."""
 CONTEXT_SUMS_MAX: Final = 100
 """The context of a collection with more cells carries no totals. They would not fit into a token."""
 _MARK_BYTES: Final = 70
-"""What a mark takes beside the name of its cell. All marks of a key together take at most `CELLS_BYTES_MAX`."""
+"""What a mark takes beside the name of its cell."""
 _TOO_MANY_MARKS: Final = (
-    "this write affects too many counters that another replica may be increasing; send it without a context, and when "
-    "all replicas have been reachable for ten minutes"
+    "this write affects too many counters that another node may be increasing, so increments could count twice. Remove "
+    "members with HDEL or ZREM, up to 50000 a minute, when all replicas have been reachable for ten minutes; or remove "
+    "all keys with `quorate bucket delete`"
 )
 
 Run = tuple[bytes, Actor, int]
@@ -128,11 +134,12 @@ def marks_after(
     """The cells of marks after the event `dot`, in their order.
 
     `before`: those that there were. `new`: what the event has seen. `values`: the cells of values after the event.
-    `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run. Then
-    no mark is dropped, and a reset that leaves too many raises `CallerError`.
+    `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run.
+    Raises `CallerError` if the `new` marks do not fit.
     """
     if not before and not new:
         return []
+    adds_marks = bool(new)
     kept: dict[bytes, Cell] = {}
     for cell in before:
         mark = cell.value
@@ -142,14 +149,21 @@ def marks_after(
                 # The next checkpoint would replace this one, and bring expired increments back.
                 new = [*new, Mark(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True)]
     for mark in new:
-        name = MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), mark.reset)
-        _keep(kept, Cell(name, dot[0], dot[1], time, mark), mark, values, dot[0])
+        _keep(kept, Cell(_name_of(mark, mark.reset), dot[0], dot[1], time, mark), mark, values, dot[0])
     cells = list(kept.values())
-    if in_touch_ms is not None:
-        cells = _latest_that_fit(cells, time - (MARKS_KEPT_MS << LOGICAL_BITS) if in_touch_ms >= REPAIR_MS else 0)
-    elif len(cells) > len(before) and sum(map(_size_of, cells)) > CELLS_BYTES_MAX:
-        raise CallerError(_TOO_MANY_MARKS)
+    if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(cells) > OLD_MARKS_MAX:
+        cells = _without(cells, _spare(cells, values, time - (MARKS_KEPT_MS << LOGICAL_BITS))[:-OLD_MARKS_MAX])
+    if not _fit(cells):
+        cells = _with_room(kept, cells, values, 0 if in_touch_ms is None else time - (DELIVERY_MS << LOGICAL_BITS))
+        if adds_marks and len(cells) > len(before) and not _fit(cells):
+            raise CallerError(_TOO_MANY_MARKS)
     return sorted(cells, key=_name)
+
+
+def require_room_for_marks(count: int) -> None:
+    """Raise `CallerError` if no key can hold marks for so many sums. This check needs no page of a collection."""
+    if count * _MARK_BYTES > CELLS_BYTES_MAX:
+        raise CallerError(_TOO_MANY_MARKS)
 
 
 def with_marks(before: Cells, kept: Cells, seen: tuple[Mark, ...], dot: Dot, time: int) -> Cells:
@@ -214,6 +228,10 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
     return False
 
 
+def _name_of(mark: Mark, reset: bool) -> bytes:
+    return MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
+
+
 def _keep(kept: dict[bytes, Cell], cell: Cell, mark: Mark, values: Cells, writer: Actor) -> None:
     if mark.actor == writer and _last_time(mark, values) < 0:
         return  # The writer's own run has ended, so no later total of it can turn up.
@@ -239,12 +257,39 @@ def _age_order(cell: Cell) -> tuple[int, int]:
     return (cell.time, cell.value.time if isinstance(cell.value, Mark) else 0)
 
 
-def _latest_that_fit(cells: list[Cell], old_before: int) -> list[Cell]:
-    cells.sort(key=_age_order, reverse=True)
-    size_bytes = old = 0
-    for count, cell in enumerate(cells):
-        size_bytes += _size_of(cell)
-        old += int(cell.time < old_before)
-        if size_bytes > CELLS_BYTES_MAX or old > OLD_MARKS_MAX:
-            return cells[:count]
-    return cells
+def _fit(marks: list[Cell]) -> bool:
+    return sum(map(_size_of, marks)) <= CELLS_BYTES_MAX
+
+
+def _spare(marks: list[Cell], values: Cells, before: int) -> list[Cell]:
+    """The marks from `before` an HLC time whose runs are not among `values`, the oldest first."""
+    old = [cell for cell in marks if cell.time < before]
+    spare = [cell for cell in old if isinstance(cell.value, Mark) and _last_time(cell.value, values) < 0]
+    return sorted(spare, key=_age_order)
+
+
+def _without(marks: list[Cell], dropped: list[Cell]) -> list[Cell]:
+    names = {cell.name for cell in dropped}
+    return [cell for cell in marks if cell.name not in names] if names else marks
+
+
+def _is_superseded(cell: Cell, by_name: dict[bytes, Cell]) -> bool:
+    """True for a checkpoint whose run has a reset that has seen as much."""
+    mark = cell.value
+    if not isinstance(mark, Mark) or mark.reset:
+        return False
+    reset = by_name.get(_name_of(mark, True))
+    return reset is not None and isinstance(reset.value, Mark) and reset.value.counter >= mark.counter
+
+
+def _with_room(by_name: dict[bytes, Cell], marks: list[Cell], values: Cells, delivered_before: int) -> list[Cell]:
+    """`marks`, without those that have to go for the others to fit, as far as any can."""
+    marks = [cell for cell in marks if not _is_superseded(cell, by_name)]
+    excess_bytes = sum(map(_size_of, marks)) - CELLS_BYTES_MAX
+    dropped: list[Cell] = []
+    for cell in _spare(marks, values, delivered_before):
+        if excess_bytes <= 0:
+            break
+        excess_bytes -= _size_of(cell)
+        dropped.append(cell)
+    return _without(marks, dropped)

@@ -21,7 +21,8 @@ from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
-from quorate.core.changes import DELETE, EXCHANGE, Change, is_long
+from quorate.core.cells import EXPIRY
+from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -142,7 +143,7 @@ class CellOperation:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
             return
         except (StorageError, CallerError) as error:
-            self._fail(self._refusal(error))
+            self._refuse(self._refusal(error))
             return
         if record is None:
             if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
@@ -181,6 +182,19 @@ class CellOperation:
             self.start()
         else:
             self._fail(failure)
+
+    def _refuse(self, failure: Failure) -> None:
+        """A reset may be refused for its marks (`core.sums`). The requests that were applied with it go on alone."""
+        refused = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
+        refused = [one for one in refused if one.request.changes[0].name in (b"", EXPIRY)] or refused
+        if failure.kind != "caller" or self._held or len(refused) in (0, len(self._requests)):
+            self._fail(failure)
+            return
+        self._requests = [one for one in self._requests if one not in refused]
+        self._changes = [one.request.changes for one in self._requests]
+        for one in refused:
+            one.answer(failure)
+        self.start()
 
     def _refusal(self, error: StorageError | CallerError) -> Failure:
         if isinstance(error, CallerError):

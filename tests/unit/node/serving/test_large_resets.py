@@ -1,0 +1,42 @@
+"""A reset whose marks do not fit is refused in every form, and changes nothing."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorate.core.cells import HASH
+from quorate.core.changes import ADD, ASSIGN, DELETE, REMOVE, Change
+from quorate.core.limits import CELLS_BYTES_MAX
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.sums import DELIVERY_MS
+from tests.unit.node.serving.test_outcomes import KEY, Cluster
+
+NAME_BYTES = 32_000
+FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(CELLS_BYTES_MAX // NAME_BYTES + 2)]
+
+
+def test_a_hash_with_too_many_counters_of_another_node_is_removed_only_in_batches() -> None:
+    cluster = Cluster(3, "siblings")
+    first, second, _ = cluster.replicas
+    halves = FIELDS[::2], FIELDS[1::2]
+    for half in halves:
+        request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
+        # As if it were forwarded, so that the second replica coordinates it.
+        done = cluster.call(lambda reply, put=request: cluster.nodes[second].coordinator.put(put, reply, 1_000))
+        assert isinstance(done, PutResult)
+    cluster.world.run(100)
+    for line in ("DEL b:k", "SET b:k v", "EXPIRE b:k 100", "FLUSHDB"):
+        assert str(cluster.do(first, line)).startswith("ERR"), line
+    assert (cluster.do(second, "HLEN b:k"), cluster.do(second, "TTL b:k")) == (len(FIELDS), -1)
+
+    replies: list[Any] = []
+    add, assign = (Change(ADD, HASH + b"a", 1),), (Change(ASSIGN, HASH + b"b", b"v"),)
+    for changes in (add, DELETE, add, assign):
+        cluster.nodes[first].put(PutRequest(b"b", KEY, changes=changes), replies.append)
+    cluster.run_until(lambda: len(replies) == 4, "all are answered")
+    assert [reply.kind for reply in replies if isinstance(reply, Failure)] == ["caller"]
+    assert cluster.do(second, "HMGET b:k a b") == [b"2", b"v"]
+
+    assert isinstance(cluster.put(first, KEY, changes=tuple([Change(REMOVE, one) for one in halves[0]])), PutResult)
+    cluster.wait(2 * DELIVERY_MS / 3_600_000)
+    assert (cluster.do(first, "DEL b:k"), cluster.do(second, "EXISTS b:k")) == (1, 0)
