@@ -34,7 +34,7 @@ from typing import Final
 import msgspec
 
 from quorate.core.causality.actor import member_of
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
+from quorate.core.causality.dotted_version_vectors import representatives, resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import descends
 from quorate.core.errors import PeerError
 from quorate.core.old_formats.aliases import aliased, restore_actors
@@ -132,7 +132,12 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
     Those without a ballot were written when the bucket had conflicts: they are merged, and the last write wins.
     """
     found = _counting(registers)
-    return found[0] if ballot_of(found[0]) != NO_BALLOT else resolve_last_write_wins(reduce(merge, found))
+    if ballot_of(found[0]) != NO_BALLOT:
+        return found[0]
+    record = resolve_last_write_wins(reduce(merge, found))
+    if len(record.siblings) < 2:
+        return record
+    return Record(record.clock, representatives(record.siblings)[:1], record.cells)
 
 
 def _counting(registers: Sequence[Record]) -> Sequence[Record]:

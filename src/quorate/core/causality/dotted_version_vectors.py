@@ -12,7 +12,7 @@ for Eventually Consistent Stores", DAIS 2014):
 - all of this holds only while no dot is ever issued twice: `actor.py` is the rule that ensures it;
 - a record's latest sibling is at least as late as every event that its clock covers: whatever overwrote an event, or
   beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
-  `resolve_last_write_wins` after `sync` keeps the three laws;
+  `resolve_last_write_wins` after `sync` keeps the three laws, except beside late attempts, where it still converges;
 - a string's lifetime belongs to its sibling, and the later change of it wins. So a change goes wherever the value
   goes, and never brings back a value that was overwritten meanwhile. `core.generations` extends this to cells.
 
@@ -413,10 +413,18 @@ def resolve_last_write_wins(record: Record) -> Record:
 
     Causality comes first: `sync` has removed what was overwritten, and time decides only between concurrent siblings.
     Returns the same object if there is nothing to remove.
+
+    The winner may be a late attempt at a retried write that another sibling has replaced. Then that sibling stays too,
+    and readers go by it (`representatives`). If the attempt were dropped instead, three writes could remove each other.
     """
-    if len(record.siblings) < 2:
+    siblings = record.siblings
+    if len(siblings) < 2:
         return record
-    return Record(record.clock, [winner(record.siblings)], record.cells)
+    latest = winner(siblings)
+    shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
+    if shown.operation == latest.operation or latest.operation not in shown.ends:
+        return Record(record.clock, [latest], record.cells)
+    return record if len(siblings) == 2 else Record(record.clock, sorted([latest, shown], key=_dot), record.cells)
 
 
 def has_operation(record: Record, operation: int) -> Sibling | None:

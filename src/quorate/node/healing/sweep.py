@@ -270,9 +270,8 @@ class Sweep:
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
         """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""
-        if bucket.last_write_wins and len(record.siblings) > 1:
-            last = encode_record(resolve_last_write_wins(record))
-            self._storage.records.merge(key, last, True, bucket.synced, _ignore, None)
+        if bucket.last_write_wins and (last := resolve_last_write_wins(record)) is not record:
+            self._storage.records.merge(key, encode_record(last), True, bucket.synced, _ignore, None)
             return False
         return collectable(record, horizon_ms)
 

@@ -13,7 +13,7 @@ from quorate.core.changes import IF_ABSENT, IF_PRESENT
 from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.core.messages import FarWrite, HintedWrite, Message, Write
 from quorate.core.record import Context
-from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutResult
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
 from quorate.node.storage.recent_operations import GENERATION_ENTRIES_MAX
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.membership_cluster import MembershipCluster
@@ -433,6 +433,61 @@ def test_a_repeat_in_a_region_that_lags_does_not_undo_a_later_write(conflicts: s
     cluster.deaf, cluster.lost = set(), ((), [])
     cluster.world.run(20_000)
     assert cluster.values(1, KEY) == [b"later"]
+
+
+def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Cluster:
+    """A node with a fast clock has died with the first attempt at a put. The retry was done, and then replaced."""
+    cluster = Cluster(3, conflicts, **more)
+    fast, second, third = cluster.replicas
+    cluster.ports[fast].skew_ms = 30_000
+    cluster.deaf = {second, third}
+    cluster.nodes[fast].put(PutRequest(b"b", KEY, b"old", operation=7), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(fast)
+    cluster.deaf = set()
+    assert isinstance(cluster.put(second, KEY, b"old", operation=7, repeated=True, age_ms=5), PutResult)
+    assert isinstance(cluster.put(third, KEY, later or b"", delete=later is None), PutResult)
+    cluster.resume(fast)
+    cluster.get(fast, KEY, r=3)
+    cluster.world.run(100)
+    return cluster
+
+
+@pytest.mark.parametrize("later", [b"new", None])
+@pytest.mark.parametrize(("conflicts", "becomes"), [("lww", "none"), ("lww", "siblings"), ("siblings", "lww")])
+def test_the_first_attempt_of_a_fast_clock_does_not_undo_a_later_write(
+    conflicts: str, becomes: str, later: bytes | None
+) -> None:
+    cluster = with_late_attempt(conflicts, later)
+    assert [cluster.values(node, KEY, r=3) for node in cluster.nodes] == [[later] if later else []] * 3
+    cluster.nodes[1].set_bucket(b"b", {"conflicts": becomes}, lambda result: None)
+    cluster.run_until(lambda: cluster.bucket_view().properties.conflicts == becomes, "the bucket is converted")
+    cluster.until_steady()
+    assert cluster.do(2, "GET b:k") == later
+    assert cluster.do(3, "APPEND b:k !") == len(later or b"") + 1
+    assert cluster.values(1, KEY) == [(later or b"") + b"!"]
+
+
+def test_a_late_attempt_is_collected_with_the_delete_that_ended_it() -> None:
+    cluster = with_late_attempt("lww", None, options=OPTIONS)
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster)
+    assert cluster.bodies(KEY) == [None] * 3
+
+
+@pytest.mark.parametrize("write", ["INCR b:k", "SADD b:k a", "HSET b:k a 1"])
+def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once(write: str) -> None:
+    """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
+    cluster = Cluster(3, "siblings")
+    first, second, third = cluster.replicas
+    cluster.lost = (Write,), [second, third]
+    cluster.world.at(20, lambda: cluster.kill(first))
+    assert str(cluster.do(second, write)).startswith("UNKNOWN")
+    cluster.lost = (), []
+    assert cluster.do(second, "EXISTS b:k") == 0
+    cluster.resume(first)
+    cluster.get(first, KEY, r=3)
+    assert cluster.do(second, write) == (2 if write.startswith("INCR") else 0)
 
 
 def test_a_repeat_that_no_region_has_seen_is_applied() -> None:
