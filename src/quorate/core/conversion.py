@@ -19,6 +19,9 @@ A delete with a context that runs during the plan can miss a value that the walk
 would win over that value in the new mode. So the tombstone is backdated to just after what its context covers, and
 its `expiry_ms` holds the time of the delete, from which `grace` counts.
 
+An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
+rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
+
 Rejected: an epoch in each record, so that no member is needed (a replica that returns would still build on a lost
 proposal, and a hint cannot be merged into a decided value); stopping writes during the walk (minutes for a large
 bucket); writing the surviving value again (that event could outlive a concurrent delete).

@@ -135,7 +135,7 @@ class BucketView:
         self.n = max(properties.n, read.r)
         """As many replicas can answer a read."""
         self.converting = False
-        """True while a plan prepares another `conflicts` (`core.conversion`)."""
+        """True while the bucket is being prepared for another `conflicts` (`core.conversion`)."""
         self.strict = properties.strict
         self.read_only = properties.read_only is True
         self.r = read.r if read.regions & TOGETHER else properties.r
@@ -267,9 +267,20 @@ class ClusterView:
             changes = view.properties.conflicts != metadata.buckets.properties(name).conflicts
             if changes and self.converting in (name, DEFAULTS):
                 view.begin_conversion(quorums[name])
+        if metadata.switching:
+            self._begin_switches(quorums)
         self._note_kinds()
         self.has_registers = any(view.serialised for view in self._views.values())
         """Is there a bucket without conflicts?"""
+
+    def _begin_switches(self, quorums: dict[bytes, Quorum]) -> None:
+        switching, usual = self.metadata.switching, quorums[DEFAULTS]
+        for name in switching:
+            if name not in self._views:
+                self._views[name] = self._view(self._default_view.properties, usual)
+        for name, view in self._views.items():
+            if name in switching or (DEFAULTS in switching and self.metadata.buckets.settings(name).conflicts is None):
+                view.begin_conversion(quorums.get(name, usual))
 
     def _note_kinds(self) -> None:
         usual = self._default_view.serialised

@@ -31,7 +31,7 @@ from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.core.indexes.declarations import NO_INDEXES, IndexTable
 from quorate.core.limits import SLOTS
 from quorate.core.membership.ring_consensus import RING_BYTES_MAX, RingValue
-from quorate.core.ranges import Hash, Small, Text
+from quorate.core.ranges import BucketOrAll, Count, Hash, Small, Text
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.regions import (
     STABLE_QUORUMS_LEVEL,
@@ -77,6 +77,18 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """From feature level 2, and not encoded until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
     """From feature level 2, and not encoded until an index is created."""
+    used_switching: dict[BucketOrAll, Count] | msgspec.UnsetType = msgspec.UNSET
+    """Not encoded while it is empty. It needs no feature level: older programs ignore it, and a ring that they propose
+    lacks it, which only makes the switch begin again."""
+    last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
+    """From feature level 3: the ring version at which the latest completed change of `conflicts` began its plan. Every
+    member has used that ring."""
+
+    @property
+    def switching(self) -> dict[bytes, int]:
+        """Empty buckets (or `DEFAULTS`) that are about to change `conflicts` without a plan → the ring version since
+        which their writes follow the rules of a conversion (`core.conversion`)."""
+        return {} if self.used_switching is msgspec.UNSET else self.used_switching
 
     @property
     def indexes(self) -> IndexTable:

@@ -38,6 +38,8 @@ UNDER_WAY = "n, r and w cannot be changed while plan"
 
 CONVERSION_LEVEL = 2
 """The feature level from which a plan can change `conflicts`."""
+LAST_CONVERSION_LEVEL = 3
+"""The feature level from which the ring records its `last_conversion`."""
 
 Wished = Callable[[Sequence[Quorum]], Plan]
 """The plan that makes a change, if buckets have these quorums after it."""
@@ -106,6 +108,23 @@ def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) ->
     return _planned(present, buckets, replace(present.buckets, converts=bucket))
 
 
+def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
+    """The next version, in which `bucket` is `switching`."""
+    ring = replace(present.ring, version=present.ring.version + 1)
+    return replace(present, ring=ring, used_switching={bucket: ring.version, **present.switching})
+
+
+def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None) -> ClusterMetadata:
+    """The next version, in which the switch that began at version `since` has led to `buckets`, or (None) to nothing.
+
+    Raises `CallerError` if it has ended already.
+    """
+    if present.switching.get(bucket) != since:
+        raise CallerError("conflicts was changed at the same time; repeat the command")
+    others = {name: version for name, version in present.switching.items() if name != bucket}
+    return replace(with_buckets(present, buckets or present.buckets), used_switching=others or msgspec.UNSET)
+
+
 def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
     """The bucket, or `DEFAULTS`, that keeps its old `conflicts` until the plan under way has converted it."""
     transition, former = metadata.ring.transition, metadata.former
@@ -143,7 +162,11 @@ def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable
 def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:
     """The next stage of the plan under way, or its end; `away` and `wall_ms` as for `next_stage`."""
     ring = next_stage(present.ring, away, wall_ms)
-    return replace(present, ring=ring, former=present.former if ring.transition is not None else None)
+    after = replace(present, ring=ring, former=present.former if ring.transition is not None else None)
+    switches = converted_bucket(present) is not None and converted_bucket(after) is None
+    if switches and present.level >= LAST_CONVERSION_LEVEL and present.ring.transition is not None:
+        return replace(after, last_conversion=present.ring.transition.began)
+    return after
 
 
 def taken_back(present: ClusterMetadata) -> ClusterMetadata:

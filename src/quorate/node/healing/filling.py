@@ -17,7 +17,11 @@ of them is dead, filling waits until the operator declares that it has stopped f
 A store whose machine went down may lack the last writes that it acknowledged, if they were not synced. Such a copy is
 *suspect*: it counts again after a comparison with all other replicas that can be reached. It does not wait for those
 that are down, since it lacks a few seconds and not everything; that two machines lose power together, and the third
-stays away, is what `durability=fsync` is for.
+stays away, is what `durability=fsync` is for. If all buckets have that, no copy is suspect.
+
+That exception does not hold in a cluster with a `conflicts=none` bucket, whatever its durability. A recent snapshot
+looks like a power failure, so the node has all its partitions filled before it votes (`node.registers.votes`). With the
+defaults, that waits for both other replicas.
 
 A replica that was out of reach for a while has missed writes that others keep for it as hints. They say so when they
 connect, and whenever they are asked again. Until they have handed them over, or are out of reach themselves, this

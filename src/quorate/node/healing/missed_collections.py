@@ -18,8 +18,11 @@ latest collections keeps what it has, and the others go by it: a cluster restore
 
 A store that was set back may also have missed a bucket's change from `conflicts=none`. Its registers can hold proposals
 that were never decided, which would now merge like writes. It treats them as old copies, in all partitions: the change
-has put every decided value on all replicas (`core.conversion`). If it has missed that the entries of deleted buckets
-were freed, their records would be live again (`node.ring.vacant_buckets`). It then treats all records as old copies.
+has put every decided value on all replicas (`core.conversion`). The bucket may even be `conflicts=none` again. The ring
+then shows a plan that this store took part in and does not remember, and all ballots from before that plan are old.
+
+If it has missed that the entries of deleted buckets were freed, their records would be live again
+(`node.ring.vacant_buckets`). It then treats all records as old copies.
 
 Invariants: partitions in which nothing was collected without this store are not touched; a node that crashes half-way
 begins anew, since its stamps say that it missed something until it is done.
@@ -40,7 +43,7 @@ from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
+from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key, storage_key
 from quorate.core.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.core.messages import (
     HintedRead,
@@ -58,7 +61,7 @@ from quorate.core.messages import (
 )
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
-from quorate.core.record_types import NO_BALLOT
+from quorate.core.record_types import NO_BALLOT, Ballot
 from quorate.core.registers import decode_register
 from quorate.core.tombstone_collection import may_be_collected
 from quorate.core.tombstone_collection_stamps import FOUNDER, NONE, Stamps
@@ -77,6 +80,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
 CONVERSION_KEY: Final = b"missed conversion"
+PLAN_KEY: Final = b"missed conversion plan"
 FREEING_KEY: Final = b"missed freeing"
 
 Entry = tuple[bytes, int]
@@ -122,6 +126,7 @@ class MissedCollections:
         self._version = view.version
         self._missed_conversion = False
         """Also set by a missed freeing, which holds back all partitions in the same way."""
+        self._missed_plan = False
         self._missed_freeing = False
 
     def start(self) -> None:
@@ -129,29 +134,36 @@ class MissedCollections:
         `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
+        self._missed_plan = self._ports.engine.get(Space.META, PLAN_KEY) is not None
         self._missed_freeing = self._ports.engine.get(Space.META, FREEING_KEY) is not None
         missed = range(self._view.ring.partitions) if self._missed_conversion else self._storage.stamps.missed
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
         """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy, or if
-        entries were freed without it."""
+        a change of `conflicts` has passed, or entries were freed, without it."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
-        may_be_older = len(self._filling.partitions) == self._view.ring.partitions and not self._storage.trees.empty()
-        converted = may_be_older and self._view.metadata.level > 1 and _leaves_none(before, self._properties)
+        converted = self._view.level > 1 and _leaves_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version
         holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_home)
         freed = holds_any and version < (self._view.bucket_generations.freed or 0)
-        if not converted and not freed:
+        planned = holds_any and self._view.is_member and version < (self._view.metadata.last_conversion or 0)
+        if not (converted or planned or freed):
             return
         self._missed_conversion = True
+        self._missed_plan |= planned
         self._missed_freeing |= freed
         try:
             self._hold_back(list(range(self._view.ring.partitions)))
-            keys = [CONVERSION_KEY, FREEING_KEY] if freed else [CONVERSION_KEY]
-            self._ports.engine.write([(Space.META, key, b"1") for key in keys])
+            keys = {CONVERSION_KEY: True, PLAN_KEY: planned, FREEING_KEY: freed}
+            self._ports.engine.write([(Space.META, key, b"1") for key, missed in keys.items() if missed])
         except StorageError as error:
             log.error("could not record that this store has missed a change of buckets: %s", error)
+
+    def _may_be_older(self) -> bool:
+        """With `durability=fsync`, a recent snapshot is not filled at first. The node only abstains."""
+        abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
+        return (abstains or bool(self._filling.partitions)) and not self._storage.trees.empty()
 
     def stop(self) -> None:
         self._stopped = True
@@ -227,7 +239,9 @@ class MissedCollections:
                 self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
                 if self._missed_freeing:
                     self._storage.commits.put_meta(FREEING_KEY, None)
-                self._missed_conversion = self._missed_freeing = False
+                if self._missed_plan:
+                    self._storage.commits.put_meta(PLAN_KEY, None)
+                self._missed_conversion = self._missed_plan = self._missed_freeing = False
                 self._storage.commits.wait(False, _ignore, None)
         except StorageError as error:
             log.error("old copies could not be looked for: %s", error)
@@ -310,12 +324,15 @@ class MissedCollections:
         if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_generations.buckets:
             return True
         try:
-            is_converted = self._missed_conversion and not self._view.bucket_of(key).serialised
-            if is_converted and decode_register(body).ballot != NO_BALLOT:
+            if self._missed_conversion and self._has_old_ballot(key, decode_register(body).ballot):
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
             return False  # The sweep reports it.
+
+    def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
+        precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)
+        return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
 
     async def _remove_unheld(self, partition: int, found: Found) -> bool:
         """Remove those that no other replica holds just so. False: nobody can tell."""

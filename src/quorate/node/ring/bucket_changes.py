@@ -6,8 +6,9 @@ there is. So the reply comes when the change is in force everywhere in reach; or
 properties are to become.
 
 A change of `conflicts` needs every member, and takes a plan (`core.conversion`). Where no plan can begin, at feature
-level 1 or beside another plan, an empty bucket changes with the next version. A change to `conflicts=none` is reported
-as done only when every member has confirmed it.
+level 1 or beside another plan, an empty bucket enters or leaves `conflicts=none` in two ring versions. Between
+`siblings` and `lww` one version is enough, because both merge a late first write. A change to `conflicts=none` is
+reported as done only when every member has confirmed it.
 
 An empty bucket for DynamoDB's tables gets `conflicts=none` from a majority. A member that is away cannot hold a write
 of that API, which writes only to `conflicts=none` buckets, and it uses no table until it has the new ring.
@@ -34,6 +35,8 @@ from quorate.core.ring.succession import (
     CONVERSION_LEVEL,
     check_beside_conversion,
     converting,
+    switch_begun,
+    switch_ended,
     with_buckets,
     with_changes,
 )
@@ -58,10 +61,13 @@ CONVERSION_PATIENCE_MS: Final = 2_500.0
 """Added for a change of `conflicts`, which programs use immediately. Clients wait 5 s for the reply."""
 CONFIRMATION_MS_MIN: Final = 500.0
 """How long members have to confirm `conflicts=none`, even if the plan has taken all of that time."""
+ABANDONED_MS: Final = 10_000
+"""After one or two times this, any member ends a switch whose node has not."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
 CHANGES_SHOWN_MAX: Final = 64
+_DISTURBED: Final = Failure("caller", "the bucket or the cluster has changed at the same time; repeat the command")
 
 
 class BucketChanges:
@@ -84,6 +90,22 @@ class BucketChanges:
         self._peers = peers
         self._rings = rings
         self._decisions = decisions
+        self._watches_switches = False
+
+    def on_ring(self) -> None:
+        """Make sure that no bucket stays `switching`."""
+        switching = self._view.metadata.switching
+        if switching and not self._watches_switches:
+            self._watches_switches = True
+            delay_ms = ABANDONED_MS + self._ports.rng.below(ABANDONED_MS)
+            self._ports.scheduler.call_later(delay_ms, partial(self._end_abandoned, switching))
+
+    def _end_abandoned(self, seen: Mapping[bytes, int]) -> None:
+        for bucket, since in seen.items():
+            if self._view.serves and self._view.metadata.switching.get(bucket) == since:
+                self._decisions.decide(partial(switch_ended, bucket=bucket, since=since, buckets=None), lambda _: None)
+        self._watches_switches = False
+        self.on_ring()
 
     def set(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
         """See `core.store.Store.set_bucket`."""
@@ -112,8 +134,7 @@ class BucketChanges:
             found = await self._survey(bucket, changes)
             if found is not None and (refusal := self._refusal(bucket, changes, found)):
                 return refusal
-            changed = partial(_following, bucket, changes, found)
-            failure = self._conflict(changed) or await self._decisions.decided(changed)
+            failure = await self._decide(bucket, changes, found, ends_ms)
             if failure is None:
                 break
             if failure.kind != "caller" or not await self._newer(version, ends_ms):
@@ -125,6 +146,38 @@ class BucketChanges:
             if not await self._newer(self._view.version, ends_ms):
                 break
         return await self._result(bucket, changes, wanted, found is not None, ends_ms)
+
+    async def _decide(
+        self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
+    ) -> Failure | None:
+        changed = partial(_following, bucket, changes, found)
+        refusal = self._conflict(changed)
+        if refusal is None:
+            return await self._decisions.decided(changed)
+        if self._may_switch(bucket, changes, found, ends_ms):
+            return await self._switch(bucket, changes, refusal if self._view.level >= CONVERSION_LEVEL else _DISTURBED)
+        return refusal
+
+    def _may_switch(self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float) -> bool:
+        """True if `conflicts` can change in two ring versions, where no plan can begin."""
+        if found is None or not found.empty:
+            return False
+        in_time = self._ports.clock.monotonic_ms() < ends_ms
+        return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
+
+    async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
+        """Change `conflicts` if the bucket is still empty once all its writes need a majority. Else: `refusal`."""
+        failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
+        since = self._view.metadata.switching.get(bucket)
+        if failure is not None or since is None:
+            return failure or refusal
+        failure = refusal
+        found = None if await self._lagging(bucket, 0) else await self._survey(bucket, changes)
+        if found is not None and found.empty and not found.absent:
+            failure = await self._decisions.decided(partial(_switched, bucket, changes, since))
+        if self._view.metadata.switching.get(bucket) == since:
+            await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
+        return failure
 
     async def _result(
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
@@ -171,15 +224,16 @@ class BucketChanges:
             return None
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
         while True:
+            version = self._view.version
             found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
-            suffices = found.empty is not None or self._view.metadata.level >= CONVERSION_LEVEL
+            suffices = found.empty is not None or _may_plan(self._view.metadata)
             if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
-            await pause(self._ports, ASK_TIMEOUT_MS)
+            await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _needed(self, bucket: bytes, found: Survey) -> list[int]:
         """The members that did not answer, unless `conflicts` can change without them."""
-        is_new_table = is_for_tables(bucket) and not self._view.bucket(bucket).serialised
+        is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty and self._view.metadata.level >= CONVERSION_LEVEL else found.absent
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
@@ -282,9 +336,31 @@ def _following(
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
     # A plan is better for an empty bucket too: its first write may have arrived since the survey.
-    if found.empty and (found.absent or present.level < CONVERSION_LEVEL or present.ring.transition is not None):
-        return with_buckets(present, table)
+    if found.empty and (found.absent or not _may_plan(present)):
+        merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
+        if merges or _is_new_table(present, bucket):
+            return with_buckets(present, table)
     return converting(present, table, bucket)
+
+
+def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
+    """The next version after `changes`, if the bucket is empty. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    return with_buckets(present, table)
+
+
+def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
+    """The same, for a bucket that has been `switching` since that version."""
+    return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
+
+
+def _may_plan(present: ClusterMetadata) -> bool:
+    return present.level >= CONVERSION_LEVEL and present.ring.transition is None
+
+
+def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
+    return is_for_tables(bucket) and not present.read_table().properties(bucket).serialised
 
 
 def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:

@@ -112,6 +112,7 @@ class RingService:
         self.gossip.start()
         self.plan_filling.start()
         self.conversion.on_ring()
+        self.buckets.on_ring()
         self._plan_driver.start()
         self.reconfiguration.announce_address(self._own)
         self.departure.on_ring()
@@ -200,6 +201,7 @@ class RingService:
         self.gossip.on_ring()
         self.plan_filling.on_ring()
         self.conversion.on_ring()
+        self.buckets.on_ring()
         self._plan_driver.on_ring()
         for tell in self.on_ring:
             tell()

@@ -142,7 +142,7 @@ class NewVersions:
             kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
             if seen is None and level > 1:
                 kind = as_blind(kind)
-        elif not replaces_all and self._view.converting is not None and self._view.bucket_of(key).converting:
+        elif not replaces_all and self._view.bucket_of(key).converting:
             expiry_ms = self._clock.wall_ms()  # A backdated tombstone (`core.conversion`).
         return self._add(
             found,

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.buckets import DEFAULTS
+from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
@@ -20,7 +20,16 @@ from quorate.core.merged_records import merged_records
 from quorate.core.messages import HoldsAsk, Message
 from quorate.core.record import decode_record
 from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetResult, LifetimeRequest, PutRequest, PutResult, RestoredRecord
+from quorate.core.store import (
+    Admin,
+    Failure,
+    GetResult,
+    LifetimeRequest,
+    MembershipChange,
+    PutRequest,
+    PutResult,
+    RestoredRecord,
+)
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -213,13 +222,13 @@ def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
     assert cluster.nodes[3].view.bucket(b"empty").serialised
 
 
-def test_an_empty_bucket_changes_with_one_ring_version_at_the_first_level() -> None:
+def test_an_empty_bucket_changes_without_a_plan_at_the_first_level() -> None:
     cluster = started(5, level=1)
     for index in range(20):
         cluster.put(1, b"%d" % index, b"v", bucket=b"other")
     version = cluster.nodes[1].view.version
     cluster.convert("none")
-    assert cluster.nodes[1].view.version == version + 1
+    assert cluster.nodes[1].view.version == version + 2
     assert cluster.put(2, b"k", b"v", condition=IF_ABSENT).done  # type: ignore[union-attr]
 
 
@@ -424,6 +433,70 @@ def test_a_first_write_that_races_with_the_change_is_kept(after_ms: int) -> None
     assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
 
 
+def beside_a_plan(size: int = 5, conflicts: str = "siblings", **more: Any) -> Cluster:
+    """A cluster with a plan that lasts until `stalled` is reset."""
+    cluster = started(size, conflicts, **more)
+    cluster.put(1, b"k", b"v", bucket=b"other")
+    cluster.stalled = True
+    cluster.begin_change(1, "lww", b"other")
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.world.run(50)
+    return cluster
+
+
+@pytest.mark.parametrize(("level", "by_fallbacks"), [(1, True), (2, False), (3, True)])
+@pytest.mark.parametrize("after_ms", [3, 5, 7, 9, 12, 15])
+def test_a_first_write_is_kept_where_no_plan_can_begin(after_ms: int, level: int, by_fallbacks: bool) -> None:
+    cluster = beside_a_plan(level=level) if level > 1 else started(5, level=1)
+    replicas, fallbacks = cluster.preference_list(b"k")
+    side = fallbacks if by_fallbacks else replicas[2:]
+    replies = cluster.begin_change(replicas[0], "none")
+    cluster.world.run(after_ms)
+    cluster.isolate(*side)
+    written = cluster.put(side[0], b"k", changes=add(100), w=len(side))
+    cluster.world.run(300)
+    assert isinstance(cluster.put(replicas[0], b"k", changes=add(1)), PutResult)
+    cluster.heal(introduced=True)
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    cluster.world.run(1_000)
+    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+    assert not cluster.nodes[replicas[0]].view.metadata.switching
+
+
+@pytest.mark.parametrize(("before", "after"), DIRECTIONS)
+def test_an_empty_bucket_changes_during_a_join(before: str, after: str) -> None:
+    cluster = started(3, before)
+    cluster.in_haste = False
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.world.run(20)
+    replies = cluster.begin_change(2, after)
+    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {after}, "it changes", step_ms=1)
+    assert cluster.stage(1) is not None
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    assert isinstance(replies[0], Admin) and isinstance(cluster.put(3, b"k", b"v"), PutResult)
+    cluster.until_steady()
+    assert cluster.values(4, b"k") == [b"v"]
+
+
+def test_many_empty_buckets_change_at_once() -> None:
+    cluster = beside_a_plan(3)
+    replies = [cluster.begin_change(1 + index % 3, "none", b"new%d" % index) for index in range(12)]
+    cluster.run_until(lambda: all(replies), "all are answered")
+    assert [reply for [reply] in replies if not isinstance(reply, Admin)] == []
+
+
+def test_a_switch_whose_node_dies_is_ended_by_the_others() -> None:
+    cluster = beside_a_plan(3)
+    cluster.begin_change(3, "none")
+    cluster.run_until(lambda: bool(cluster.nodes[1].view.metadata.switching), "the switch begins", step_ms=0.5)
+    cluster.kill(3)
+    cluster.run_until(lambda: not cluster.nodes[1].view.metadata.switching, "it ends", step_ms=500)
+    cluster.isolate(1)
+    assert cluster.mode(1) == "siblings" and isinstance(cluster.put(1, b"k", b"v", w=1), PutResult)
+
+
 @pytest.mark.parametrize("regions", [{}, {"regions": "eu,us"}, {"regions": "us"}])
 @pytest.mark.parametrize("before", ["siblings", "lww"])
 def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regions: dict[str, str]) -> None:
@@ -550,30 +623,37 @@ def test_a_delete_that_misses_a_value_after_the_walk_does_not_remove_it(conflict
     assert cluster.shown(3, b"k") == b"new"
 
 
-@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 @pytest.mark.parametrize("rewritten", [False, True])
-def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(conflicts: str, rewritten: bool) -> None:
-    cluster = started(3, "none", anti_entropy=True)
-    first, second, third = cluster.preference_list(b"k")[0]
+@pytest.mark.parametrize(
+    ("kinds", "level", "durability"),
+    [(["lww"], 2, "os"), (["siblings"], 2, "fsync"), (["lww", "none"], 3, "os"), (["siblings", "none"], 3, "fsync")],
+)
+def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
+    kinds: list[str], level: int, durability: Any, rewritten: bool
+) -> None:
+    """The snapshot is of a running node that never restarts, so its peers cannot tell it from a power failure."""
+    cluster = started(3, "none", anti_entropy=True, level=level, defaults=BucketProperties(durability=durability))
+    first, second, _ = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
-    cluster.muted = {second, third}
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
-    cluster.world.run(5)
-    cluster.kill(first)
+    cluster.muted = cluster.nodes.keys() - {first}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1), timeout_ms=20), lambda result: None)
+    cluster.world.run(50)
     disk = dict(cluster.engines[first].data)
+    cluster.isolate(first)
     cluster.muted = set()
-    cluster.world.run(2_000)
     assert isinstance(cluster.delete(second, b"k", None), PutResult)
-    cluster.come_back(first)
-    cluster.world.run(3_000)
-    cluster.convert(conflicts)
-    if rewritten:
-        cluster.put(second, b"k", changes=add(5), w=3)
+    cluster.heal(introduced=True)
+    for conflicts in kinds:
+        cluster.convert(conflicts)
+        if rewritten and conflicts != "none":
+            cluster.put(second, b"k", changes=add(5), w=3)
+    cluster.world.run(100)
     cluster.kill(first)
     cluster.set_back(first, disk, machine_restarts=True)
     cluster.come_back(first)
-    cluster.run_until(lambda: cluster.mode(first) == conflicts, "it learns of the change")
+    cluster.run_until(lambda: cluster.nodes[first].view.version >= cluster.nodes[second].view.version, "it catches up")
     cluster.run_until(lambda: not cluster.nodes[first].filling.partitions, "it is filled")
+    cluster.world.run(500)
     assert cluster.values(first, b"k", r=3) == ([b"5"] if rewritten else [])
     assert cluster.values(first, b"other", r=3) == [b"v"]
