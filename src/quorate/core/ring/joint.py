@@ -35,12 +35,14 @@ fallbacks and homes are disjoint and together are all members, but for newcomers
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 import msgspec
 
 from quorate.core.limits import REGIONS_MAX, REPLICAS_MAX
-from quorate.core.ring.preference import PreferenceLists
+from quorate.core.ring.preference import PreferenceLists, first_equal
 from quorate.core.ring.regions import ALL, TOGETHER, ListsTogether, RegionalLists, regions_of
 from quorate.core.ring.ring import Ring
 from quorate.core.ring.transition import Side, Stage, StagedRing, Transition
@@ -177,10 +179,19 @@ class JointPlacements:
         made = self._made.get(scheme)
         if made is None:
             made = self._made[scheme] = [None] * self.ring.partitions
+        partition = self._first_alike[partition]
         found = made[partition]
         if found is None:
             found = made[partition] = self._make(partition, scheme)
         return found
+
+    @cached_property
+    def _first_alike(self) -> Sequence[int]:
+        """For each partition, the first one that is known to be placed in the same way."""
+        if len(self._regions) > 1:
+            return range(self.ring.partitions)
+        before, after = (side.of(self._regions[0]).first_alike for side in (self._before, self._after))
+        return first_equal(zip(before, after, strict=True))
 
     def _served(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
         """The lists by which the clients of a region are served, on the side before and on the side after."""

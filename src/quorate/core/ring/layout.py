@@ -47,6 +47,7 @@ class Layout:
         self._host = {member.number: member.host for member in members}
         zones = {member.zone for member in members}
         self._zone = {member.number: member.zone if len(zones) > 1 else str(member.number) for member in members}
+        self._crowdings: dict[tuple[int, ...], int] = {}
 
     def deal(self, places: Sequence[int], tokens: Mapping[int, int]) -> None:
         """Give each member of `tokens` as many of `places` (unowned, ascending) as it says; the numbers add up."""
@@ -98,10 +99,19 @@ class Layout:
         return [self._host[number] for number in owned], [self._zone[number] for number in owned]
 
     def _crowding(self, place: int) -> int:
-        owner = self.owners[place]
-        host, zone = self._host[owner], self._zone[owner]
-        hosts, zones = self._neighbours(place)
-        return HOST_CROWDING * (hosts.count(host) - 1) + ZONE_CROWDING * (zones.count(zone) - 1)
+        """Cached, because a plan asks thousands of times about few sequences of owners, and holds up its node."""
+        owners, reach = self.owners, self._reach
+        if reach <= place < len(owners) - reach:
+            around = tuple(owners[place - reach : place + reach + 1])
+        else:
+            around = tuple(owners[(place + offset) % len(owners)] for offset in range(-reach, reach + 1))
+        found = self._crowdings.get(around)
+        if found is None:
+            host, zone = self._host[owners[place]], self._zone[owners[place]]
+            hosts, zones = self._neighbours(place)
+            found = HOST_CROWDING * (hosts.count(host) - 1) + ZONE_CROWDING * (zones.count(zone) - 1)
+            self._crowdings[around] = found
+        return found
 
     def _moves_of_swap(self, a: int, b: int, before: Sequence[int]) -> int:
         """How many more tokens are away from their owner of `before` once the owners at `a` and `b` are swapped."""

@@ -25,6 +25,9 @@ over 100 MB; lists are made when first asked for, and a lookup after that is an 
 
 from __future__ import annotations
 
+from collections.abc import Hashable, Iterable, Sequence
+from functools import cache
+
 import msgspec
 
 from quorate.core.limits import REPLICAS_MAX
@@ -33,6 +36,8 @@ from quorate.core.ring.ring import Ring
 ANCHOR_DISTANCE = 32
 """Partitions from one anchor to the next: the anchors take as much memory as the ring's owners for 32 members, and a
 walk costs about as much as its dictionary."""
+FEW_MEMBERS_MAX = 6
+"""With so few members, many partitions have the same walk. They then share their lists."""
 
 Replicas = tuple[int, ...]
 
@@ -56,6 +61,10 @@ class PreferenceLists:
         self._zones = len({zone for _, zone in self._labels.values()})
         self._walks_as_they_are = self._hosts == len(self._labels) and self._zones in (1, len(self._labels))
         self._anchors = _anchors(ring.owners, sorted(self._labels))
+        self.first_alike: Sequence[int] = range(len(ring.owners))
+        """For each partition, the first one that is known to have the same walk."""
+        if len(self._labels) <= FEW_MEMBERS_MAX:
+            self.first_alike = first_equal(_walks(ring.owners, self._anchors[-1]))
         self._lists: dict[int, list[PreferenceList | None]] = {}
         self._replicas: dict[int, list[Replicas | None]] = {}
 
@@ -65,6 +74,7 @@ class PreferenceLists:
         if lists is None:
             _check_count(n)
             lists = self._lists[n] = [None] * len(self._owners)
+        partition = self.first_alike[partition]
         found = lists[partition]
         if found is None:
             order = self._order(partition, len(self._labels))
@@ -77,6 +87,7 @@ class PreferenceLists:
         if known is None:
             _check_count(n)
             known = self._replicas[n] = [None] * len(self._owners)
+        partition = self.first_alike[partition]
         found = known[partition]
         if found is None:
             found = known[partition] = tuple(self._order(partition, n)[:n])
@@ -123,6 +134,25 @@ class PreferenceLists:
                 hosts[host] = True
                 order.append(number)
         return order + shared_host
+
+
+def first_equal(items: Iterable[Hashable]) -> list[int]:
+    """For each item, the place of the first one that equals it."""
+    first: dict[Hashable, int] = {}
+    return [first.setdefault(item, place) for place, item in enumerate(items)]
+
+
+def _walks(owners: list[int], after_last: list[int]) -> list[tuple[int, ...]]:
+    """The walks from all partitions, given the one that follows the last partition."""
+
+    @cache
+    def preceded(owner: int, walk: tuple[int, ...]) -> tuple[int, ...]:
+        return tuple(dict.fromkeys((owner, *walk)))
+
+    walks = [tuple(after_last)]
+    for owner in reversed(owners):
+        walks.append(preceded(owner, walks[-1]))
+    return walks[:0:-1]
 
 
 def _check_count(n: int) -> None:
