@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial, reduce
+from itertools import zip_longest
 
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.record import Record, decode_record, encode_record
@@ -25,25 +26,43 @@ def merged_records(
     is_register: Callable[[bytes], bool] = lambda key: True,
     merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
 ) -> Iterator[StoredRecord]:
-    """All records of `streams`, each in the order of its keys, with one record for each key.
+    """All records of `streams`, with one record for each key. The keys of each stream must be strictly ascending.
 
     `is_register(storage key)`: false if its bucket is always writable, where a ballot must not displace a later write.
     """
+    iterators = [iter(stream) for stream in streams]
+    ahead: list[tuple[bytes, bytes, int]] = []  # A heap of (key, body, stream), of the streams that are not current.
+    current = list(range(len(iterators)))
+    while True:
+        # The replicas of a partition mostly have equal records. As long as they do, the heap is not needed.
+        for heads in zip_longest(*[iterators[number] for number in current]):
+            first = heads[0]
+            if first is None or heads.count(first) < len(heads) or (ahead and ahead[0][0] <= first[0]):
+                for number, head in zip(current, heads, strict=True):
+                    if head is not None:
+                        heapq.heappush(ahead, (*head, number))
+                break
+            yield first
+        if not ahead:
+            return
+        key, bodies, current = _pop_first_key(ahead)
+        if len(bodies) == 1:
+            yield key, bodies[0]
+        else:
+            yield key, (joined if is_register(key) else _synced)(bodies, partial(merge, key))
 
-    def join(key: bytes, bodies: list[bytes]) -> bytes:
-        return (joined if len(bodies) == 1 or is_register(key) else _synced)(bodies, partial(merge, key))
 
-    last_key = b""
+def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[bytes], list[int]]:
+    """(the smallest key, its distinct bodies in order, the streams that had it)"""
+    key = heap[0][0]
     bodies: list[bytes] = []
-    for key, body in heapq.merge(*streams):
-        if key != last_key:
-            if bodies:
-                yield last_key, bodies[0] if len(bodies) == 1 else join(last_key, bodies)
-            last_key, bodies = key, [body]
-        elif body != bodies[-1]:  # Equal bodies follow each other: pairs are in the order of keys, then bodies.
+    numbers = []
+    while heap and heap[0][0] == key:
+        _, body, number = heapq.heappop(heap)
+        numbers.append(number)
+        if not bodies or body != bodies[-1]:
             bodies.append(body)
-    if bodies:
-        yield last_key, join(last_key, bodies)
+    return key, bodies, numbers
 
 
 def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from rocksdict import AccessType, Cache, Options, Rdict
+from rocksdict import AccessType, Cache, Options, Rdict, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.high_water_mark import manifest_number
@@ -87,8 +87,9 @@ class Snapshot:
 
     def pairs_from(self, space: Space, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Pairs from `start` on. Faster than `scan`, but a failed read looks like the end of the data."""
-        pairs: Iterator[tuple[bytes, bytes]] = self._families[space].items(from_key=start)  # type: ignore[assignment]
-        return pairs
+        options = ReadOptions()
+        options.fill_cache(False)  # type: ignore[call-arg]
+        return self._families[space].items(from_key=start, read_opt=options)  # type: ignore[return-value]
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         """Raises `StorageError`."""

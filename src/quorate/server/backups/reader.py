@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache, lru_cache, partial
 from typing import Final
@@ -149,8 +149,8 @@ class BackupReader:
             snapshot.close()
 
     def _streams(self, node: str) -> list[Iterator[StoredRecord]]:
-        streams = [self._whole(node, Space.DATA, b"", lambda key, stored: (key, unpack(key, stored)[2]))]
-        return streams + [self._whole(node, Space.HINTS, prefix, _hinted) for prefix in self._hinted_replicas(node)]
+        hints = [self._whole(node, Space.HINTS, prefix) for prefix in self._hinted_replicas(node)]
+        return [self._whole(node, Space.DATA, b""), *hints]
 
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
         """The prefixes of the hints in a part."""
@@ -159,15 +159,13 @@ class BackupReader:
             yield first[0][:2]
             start = prefix_end(first[0][:2])
 
-    def _whole(
-        self, node: str, space: Space, prefix: bytes, read: Callable[[bytes, bytes], StoredRecord]
-    ) -> Iterator[StoredRecord]:
-        """The result of `read` for each intact pair under `prefix`."""
-        snapshot, note = self._snapshots[node], partial(self._note, node)
+    def _whole(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
+        """The intact records under `prefix`."""
+        snapshot, note, has_hints = self._snapshots[node], partial(self._note, node), space == Space.HINTS
         for start, end in self._ranges():
             for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):
                 try:
-                    yield read(key, stored)
+                    yield _hinted(key, stored) if has_hints else (key, unpack(key, stored)[2])
                 except DamagedRecord as error:
                     note(Gap(space, key, key + b"\0"))
                     log.warning("%s", error)
