@@ -39,6 +39,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/scan_cursors.py",
     "quorate/api/resp/scripting/scripts.py",
     "quorate/api/resp/subscriptions.py",
+    "quorate/core/bucket_generations.py",
     "quorate/core/changes.py",
     "quorate/core/databases.py",
     "quorate/core/feature_level.py",

@@ -27,6 +27,7 @@ from quorate.core.messages import (
     ForwardPut,
     ForwardReply,
     HintedWrite,
+    LeafKeysReply,
     Message,
     PagesPush,
     PartialWrite,
@@ -37,6 +38,7 @@ from quorate.core.messages import (
     RegisterAsk,
     RegisterReply,
     Write,
+    WriteBlock,
     WriteReply,
 )
 from quorate.core.record import Cell
@@ -51,11 +53,13 @@ CELL_BYTES: Final = 48
 """More than a cell or a change of one takes beside its name and value."""
 _EDIT_BYTES: Final = 24
 """The most that an edit takes beside its new bytes."""
+_PAIR_BYTES: Final = 12
+"""More than a key and its record take beside their bytes."""
 LARGE_BODY_BYTES: Final = 256 * KIB
 """The messages of a body from this size on are decoded one after the other."""
 _HAS_BODY: Final[dict[type, bool]] = {
     **dict.fromkeys([Read, RegisterAsk, WriteReply], False),
-    **dict.fromkeys([FarWrite, HintedWrite, ReadReply, RegisterAccept, RegisterReply, Write], True),
+    **dict.fromkeys([FarWrite, HintedWrite, ReadReply, RegisterAccept, RegisterReply, Write, WriteBlock], True),
 }
 """The frequent messages. Apart from a `body`, each fits into `LIGHT_BYTES`."""
 
@@ -106,6 +110,9 @@ def weigh(message: Message) -> int:
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
     if type(message) is PagesPush:
         return LIGHT_BYTES + 20 * len(message.sources) + sum([len(page) + 5 for page in message.pages])
+    if type(message) is LeafKeysReply:
+        records_bytes = sum([len(key) + len(body) + _PAIR_BYTES for key, body in message.records])
+        return LIGHT_BYTES + records_bytes + sum([len(key) + _PAIR_BYTES for key in message.wanted])
     if type(message) is Published:
         return LIGHT_BYTES + len(message.message)
     if type(message) is ForwardReply and type(message.result) is GetResult:

@@ -251,6 +251,7 @@ class AntiEntropy:
         on_compared: Callable[[int, PartitionFigures], None],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
+        periodic: bool = False,
     ) -> Exchange:
         """One with `peer`, for `exchange_with`; the arguments are those of `Exchange`."""
         return Exchange(
@@ -266,6 +267,7 @@ class AntiEntropy:
             bucket=bucket,
             wanted=wanted,
             planned=lambda n, partition: (n, partition) in self._plan_filling.waiting,
+            periodic=periodic,
         )
 
     def _jittered(self, delay_ms: float) -> float:
@@ -287,7 +289,7 @@ class AntiEntropy:
             peer, wanted = next(self._awaited(peers), (peers[0], None))
             # Should it end by an error, the next one comes all the same.
             self._due_ms = now_ms + (self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS)
-            run(self.exchange_with(peer, self.exchange(peer, self.note, wanted=wanted)), self._ended)
+            run(self.exchange_with(peer, self.exchange(peer, self.note, wanted=wanted, periodic=True)), self._ended)
 
     def _awaited(self, peers: list[int]) -> Iterator[tuple[int, dict[tuple[int, int], bool] | None]]:
         """(peer, what a plan waits for that it has): then nothing else is compared with it."""

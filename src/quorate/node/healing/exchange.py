@@ -72,6 +72,8 @@ log = logging.getLogger(__name__)
 
 SETTLE_MS: Final = 1_000.0
 """Longer than a write is usually on its way."""
+FILL_SETTLE_MS: Final = 20.0
+"""The same within a region during a transfer, which would otherwise wait a second for each of its sources."""
 FAR_LANES: Final = 32
 """Partitions of a peer in another region that are looked into at a time: each question takes a long round trip."""
 FILL_LANES: Final = 4
@@ -176,9 +178,11 @@ class Exchange:
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
         planned: Callable[[int, int], bool] = lambda n, partition: False,
+        periodic: bool = False,
     ) -> None:
         """`on_compared(peer, figures)` is called for each partition that was found equal or made so. `wanted`: compare
-        nothing but these (scheme, partition). `planned(scheme, partition)`: a plan waits until it is filled."""
+        nothing but these (scheme, partition). `planned(scheme, partition)`: a plan waits until it is filled.
+        `periodic`: leave out what the peer is being filled with. It fetches that itself, as a transfer."""
         self._ports = ports
         self._fence = fence
         self._view = view
@@ -190,6 +194,7 @@ class Exchange:
         self._bucket = bucket
         self._wanted = wanted
         self._planned = planned
+        self._periodic = periodic
         self._on_compared = on_compared
         self.ring_version = view.version
         self._leaf_count = storage.trees.leaf_count
@@ -230,7 +235,7 @@ class Exchange:
         fills = any(self._fills(n, partition) for partition in suspects)
         for _ in range(FAR_LOOKS if far else 1):
             if suspects:
-                await pause(self._ports, SETTLE_MS)
+                await pause(self._ports, FILL_SETTLE_MS if fills and not far else SETTLE_MS)
                 suspects = await self._differing(n, suspects)
         if suspects:
             # Others may be filling the same node: each begins somewhere else.
@@ -285,7 +290,12 @@ class Exchange:
         for partition in ready:
             if partition not in differing and partition not in unhashed:
                 self._equal(self._figures_of(n, partition))
-        return [partition for partition in ready if partition in differing]
+        return [partition for partition in ready if partition in differing and not self._peer_fetches(n, partition)]
+
+    def _peer_fetches(self, n: int, partition: int) -> bool:
+        return (
+            self._periodic and self._view.level >= 3 and partition in self._unfilled and not self._fills(n, partition)
+        )
 
     def _figures_of(self, n: int, partition: int) -> PartitionFigures:
         return PartitionFigures(n, partition, partition not in self._unfilled)

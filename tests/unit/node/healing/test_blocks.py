@@ -11,11 +11,23 @@ import pytest
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import DamagedBlock, PeerError, StorageError
 from quorate.core.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_RECORDS_MAX
-from quorate.core.messages import BlockReply, FillKeys, LeafKeysReply, Message, Read, Status, Write, WriteBlock
+from quorate.core.messages import (
+    BlockReply,
+    FillKeys,
+    LeafKeysReply,
+    Message,
+    Read,
+    Status,
+    TreeRoots,
+    Write,
+    WriteBlock,
+)
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.node.healing.exchange import SETTLE_MS
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
+from tests.unit.filling_cluster import come_back_empty, until_filled
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.test_restoring import restore
@@ -25,9 +37,9 @@ KEYS = [b"k%d" % number for number in range(700)]
 BODY = encode_record(record_of(b"v"))
 
 
-def joining(level: int = 3) -> MembershipCluster:
+def joining(level: int = 3, kind: type[MembershipCluster] = MembershipCluster, **more: Any) -> MembershipCluster:
     """Node 3 is about to replace node 2, which holds all `KEYS`."""
-    cluster = MembershipCluster(2, partitions=2, level=level, defaults=BucketProperties(n=2, r=1, w=2))
+    cluster = kind(2, partitions=2, level=level, defaults=BucketProperties(n=2, r=1, w=2), **more)
     for key in KEYS:
         for number in (1, 2):
             plant(cluster, number, key, record_of(b"v"))
@@ -60,6 +72,40 @@ def test_a_new_member_gets_blocks_from_level_3(level: int, records_max: int) -> 
     assert trees_are_exact(cluster, 3)
     assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == records_max
     assert bool(sent(cluster, FillKeys)) == (level == 3)
+
+
+def test_other_replicas_leave_it_to_a_new_member_to_fetch_its_records() -> None:
+    class Slow(MembershipCluster):
+        def transmit(self, sender: int, target: int, message: Message) -> None:
+            if not isinstance(message, FillKeys):
+                super().transmit(sender, target, message)
+
+    cluster = joining(kind=Slow, anti_entropy=True)
+    cluster.world.run(30_000)
+    assert any(target == 3 and isinstance(message, TreeRoots) for _, target, message in cluster.sent)
+    assert not held(cluster, 3)
+
+
+def test_a_new_region_gets_blocks() -> None:
+    cluster = MembershipCluster(1, partitions=2, regions=("eu",), defaults=BucketProperties(n=1, r=1, w=1))
+    for key in KEYS:
+        plant(cluster, 1, key, record_of(b"v"))
+    cluster.wait_to_join(2, region="us")
+    cluster.begin(1, MembershipChange("join", "n2"))
+    cluster.until_steady()
+    assert held(cluster, 2) == held(cluster, 1)
+    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+
+
+def test_an_empty_disk_is_refilled_in_blocks_without_waiting_for_writes_to_settle() -> None:
+    cluster = SmallCluster(partitions=4, anti_entropy=True)
+    for key in KEYS:
+        for number in (1, 2):
+            plant(cluster, number, key, record_of(b"v"))
+    come_back_empty(cluster, 3)
+    assert until_filled(cluster, 3) < SETTLE_MS
+    assert held(cluster, 3) == held(cluster, 1)
+    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) > EXCHANGE_RECORDS_MAX
 
 
 def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent() -> None:
