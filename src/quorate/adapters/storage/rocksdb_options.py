@@ -31,7 +31,14 @@ all memtables before it has caught up: then RocksDB holds the writer, and with i
 Nor `max_open_files = -1` (all files open, and their indexes outside the cache); direct IO (the page cache is the only
 cache that shrinks under pressure); pipelined writes (one thread writes).
 
-Measured without gain: hash-table memtables, a larger memtable budget, huge pages, and the hyper clock cache.
+Tables are merged when eight flushes have piled up, not four. With 400 MB of 100 KB values, a store then writes each
+value 2.8 instead of 3.1 times, log included, and its largest size is the same.
+
+Also rejected: blob files. They write such a value 2.2 times, and take as much processor time in all. But the binding
+does not list them, so backups, the checks of files and `salvage` could not tell which ones a store needs.
+
+Measured without gain: hash-table memtables, a larger memtable budget, huge pages, the hyper clock cache, and writing
+the log back in portions.
 """
 
 from __future__ import annotations
@@ -68,6 +75,7 @@ _MEMTABLES_MERGED: Final = 4
 _MEMTABLE_BLOOM_RATIO: Final = 0.02
 """Of a memtable's size: some 15 bits for each of the smallest records."""
 _TABLE_FILE_BYTES: Final = 64 * MIB
+_FLUSHES_MERGED: Final = 8
 _INFO_LOG_BYTES_MAX: Final = 1 * MIB
 _MEMTABLES_MAX: Final = 5 * _MEMTABLES_MERGED + 1
 _UNMERGED_TABLES_MAX: Final = 48
@@ -108,6 +116,7 @@ def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRec
     options.set_max_subcompactions(1)
     options.set_bytes_per_sync(1 * MIB)
     options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _PORTION_INTERVAL_US, _FAIRNESS)
+    options.set_avoid_unnecessary_blocking_io(True)  # Or the end of a scan may delete tables on the event loop.
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(_INFO_LOG_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
@@ -129,7 +138,8 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_memtable_whole_key_filtering(True)
     options.set_arena_block_size(256 * KIB)
     options.set_target_file_size_base(_TABLE_FILE_BYTES)
-    options.set_max_bytes_for_level_base(4 * _TABLE_FILE_BYTES)
+    options.set_level_zero_file_num_compaction_trigger(_FLUSHES_MERGED)
+    options.set_max_bytes_for_level_base(_FLUSHES_MERGED * _TABLE_FILE_BYTES)
     options.set_compression_type(DBCompressionType.lz4())
     options.set_block_based_table_factory(_table_options(cache))
     return options
