@@ -34,6 +34,7 @@ MODULES: Final = tuple((PACKAGE_PATH / "compiled_modules.txt").read_text().split
 """Files that are compiled, relative to the package's parent."""
 CONSTANTS: Final = (
     "quorate/_platform.py",
+    "quorate/adapters/storage/readable.py",
     "quorate/adapters/storage/rocksdb_open.py",
     "quorate/adapters/storage/rocksdb_options.py",
     "quorate/api/resp/scan_cursors.py",

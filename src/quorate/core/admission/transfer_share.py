@@ -5,6 +5,7 @@ Without clients there are no rests. Steps are short, so a request waits for at m
 
 Rejected: the controller of other background work (`background`). A transfer raises the usual p99 by more than it
 tolerates, so it stayed near its floor. Also a limit in bytes: the cost depends more on the number of records.
+`node.healing.fair_share` is the opposite: it guarantees the collection of tombstones a minimum, and never rests.
 """
 
 from __future__ import annotations

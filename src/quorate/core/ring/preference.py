@@ -74,6 +74,7 @@ class PreferenceLists:
         if lists is None:
             _check_count(n)
             lists = self._lists[n] = [None] * len(self._owners)
+        assert partition >= 0, f"the ring has no partition {partition}"
         partition = self.first_alike[partition]
         found = lists[partition]
         if found is None:

@@ -74,6 +74,8 @@ SETTLE_MS: Final = 1_000.0
 """Longer than a write is usually on its way."""
 FILL_SETTLE_MS: Final = 20.0
 """The same within a region during a transfer, which would otherwise wait a second for each of its sources."""
+FILL_SETTLE_PARTITIONS_MIN: Final = 256
+"""In a ring with fewer, each partition is so large that the wait costs less than looking into one in vain."""
 FAR_LANES: Final = 32
 """Partitions of a peer in another region that are looked into at a time: each question takes a long round trip."""
 FILL_LANES: Final = 4
@@ -233,9 +235,10 @@ class Exchange:
         suspects = await self._differing(n, partitions)
         far = not self._view.is_near(self._peer)
         fills = any(self._fills(n, partition) for partition in suspects)
+        hurries = fills and not far and self._view.ring.partitions >= FILL_SETTLE_PARTITIONS_MIN
         for _ in range(FAR_LOOKS if far else 1):
             if suspects:
-                await pause(self._ports, FILL_SETTLE_MS if fills and not far else SETTLE_MS)
+                await pause(self._ports, FILL_SETTLE_MS if hurries else SETTLE_MS)
                 suspects = await self._differing(n, suspects)
         if suspects:
             # Others may be filling the same node: each begins somewhere else.

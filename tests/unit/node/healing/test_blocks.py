@@ -10,7 +10,7 @@ import pytest
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import DamagedBlock, PeerError, StorageError
-from quorate.core.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_RECORDS_MAX
+from quorate.core.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_RECORDS_MAX
 from quorate.core.messages import (
     BlockReply,
     FillKeys,
@@ -23,9 +23,11 @@ from quorate.core.messages import (
     WriteBlock,
 )
 from quorate.core.ports import Space
+from quorate.core.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.core.record import decode_record, encode_record
 from quorate.core.store import Admin, Failure, MembershipChange
-from quorate.node.healing.exchange import SETTLE_MS
+from quorate.core.wire.codec import encode_messages, weigh
+from quorate.node.healing.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
 from tests.unit.filling_cluster import come_back_empty, until_filled
 from tests.unit.membership_cluster import MembershipCluster
@@ -98,14 +100,14 @@ def test_a_new_region_gets_blocks() -> None:
 
 
 def test_an_empty_disk_is_refilled_in_blocks_without_waiting_for_writes_to_settle() -> None:
-    cluster = SmallCluster(partitions=4, anti_entropy=True)
+    cluster = SmallCluster(partitions=FILL_SETTLE_PARTITIONS_MIN, anti_entropy=True)
     for key in KEYS:
         for number in (1, 2):
             plant(cluster, number, key, record_of(b"v"))
     come_back_empty(cluster, 3)
     assert until_filled(cluster, 3) < SETTLE_MS
     assert held(cluster, 3) == held(cluster, 1)
-    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) > EXCHANGE_RECORDS_MAX
+    assert sent(cluster, FillKeys)
 
 
 def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent() -> None:
@@ -205,6 +207,13 @@ def test_a_block_is_refused_for_what_happens_while_it_waits(event: Callable[[Sma
     event(cluster)
     assert reply_to(cluster).status != Status.OK
     assert not held(cluster, 1)
+
+
+def test_a_block_takes_no_more_on_the_wire_than_it_weighs() -> None:
+    key, block = bytes(STORAGE_KEY_BYTES_MAX), [(bytes(300), bytes(1 << 16))] * BLOCK_RECORDS_MAX
+    reply = LeafKeysReply(1 << 62, Status.OK, block, [key] * EXCHANGE_KEYS_MAX, key)
+    for message in (reply, WriteBlock(1 << 62, 1_000, 1 << 62, msgspec.msgpack.encode(block))):
+        assert len(encode_messages([message])) <= weigh(message)
 
 
 def test_waiting_blocks_are_bounded() -> None:
