@@ -1,4 +1,4 @@
-"""Increments on three real nodes race against resets and changes of the lifetime. The totals are exact."""
+"""On three real nodes, increments and edits race against resets and changes of the lifetime."""
 
 from __future__ import annotations
 
@@ -57,5 +57,23 @@ def test_each_increment_is_taken_once(shared_cluster: Cluster, conflicts: str) -
         future.result()
     assert sum(taken) + int(clients[2].get(key) or 0) == 6 * INCREMENTS
     assert sum(map(bool, taken)) > 3, "the resets have raced with the increments"
+    for client in clients:
+        client.close()
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_no_edit_undoes_a_change_of_the_lifetime(shared_cluster: Cluster, conflicts: str) -> None:
+    clients = [connect(shared_cluster, node) for node in (1, 2, 3)]
+    clients[0].execute_command("KV.BUCKET", f"edits-{conflicts}", f"conflicts={conflicts}")
+    with ThreadPoolExecutor(4) as pool:
+        for turn in range(30):
+            key, expires = f"edits-{conflicts}:{turn}", turn % 2 == 0
+            clients[0].set(key, "1", ex=None if expires else 600)
+            edit = [("APPEND", key, "x"), ("SETRANGE", key, 1, "x"), ("SET", key, "x", "KEEPTTL")][turn // 2 % 3]
+            change = ("EXPIRE", key, 600) if expires else ("PERSIST", key)
+            sent = [*[(client, edit) for client in clients], (clients[turn % 3], change)]
+            assert all(list(pool.map(lambda one: one[0].execute_command(*one[1]), sent)))
+            assert b"x" in clients[1].get(key)
+            assert (clients[2].ttl(key) > 0) == expires
     for client in clients:
         client.close()

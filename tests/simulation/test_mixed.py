@@ -23,6 +23,8 @@ CAUGHT_BY = {
     "a-write-after-the-expiry-deletes-the-old-value": 1,
     "expiry-is-not-decided": 1,
     "the-buckets-ttl-does-not-restart": 1,
+    "an-append-undoes-an-expire": 28,
+    "appends-do-not-take-turns": 3,
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,

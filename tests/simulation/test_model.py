@@ -151,6 +151,18 @@ STORIES = {
         ["103"],
         ["-1"],
     ),
+    "an APPEND does not undo a concurrent EXPIRE": (
+        "lww",
+        ["1 1-2: SET a → 'OK'", "2 3-3 eu: PEXPIRE 100 → 1", "2 5-6 us: APPEND b → 2", "3 7-8: KV.GET"],
+        ["[('ab', '', 103)]"],
+        ["[('ab', '', 0)]", "[('a', '', 103)]"],
+    ),
+    "KEEPTTL does not undo a concurrent PERSIST": (
+        "lww",
+        ["1 1-1: SET a PX 50 → 'OK'", "2 3-3 eu: PERSIST → 1", "2 5-6 us: SET b KEEPTTL → 'OK'", "3 70-71: GET"],
+        ["'b'"],
+        ["None", "'a'"],
+    ),
     "a value that was prolonged elsewhere loses nothing": (
         "siblings",
         [

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from math import isnan
+from struct import Struct
 from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
 
 from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
-from quorate.core.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX
+from quorate.core.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, RECORD_BYTES_MAX
 from quorate.core.ranges import Amount, Body
 from quorate.core.record_types import CellName, CellValue
 
 ASSIGN: Final = 0
 """Replace what the cell holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
 REMOVE: Final = 1
-"""Answered by 1 if there was anything, else 0."""
+"""Answered by 1 if there was anything, else 0. From feature level 3, a member of a sorted set is answered by its score
+instead of 1 if `value` is empty, not None."""
 ADD: Final = 2
 """Add a number to what the cell holds. Answered by the sum: text, if a fraction is added to text. What is added to a
 score, and the new score, may be infinite, so both are as `core.cells.score_of` has them."""
@@ -44,6 +46,11 @@ RELEASE: Final = 10
 ADOPT: Final = 11
 """After a `CLEAR`: give the key a tree that was built beforehand (`core.pages.adoption`). The name is its type, or
 empty if there is none. Only a lifetime may follow. From feature level 3."""
+PATCH: Final = 12
+"""Write `value` into the string, or after it (`patch`). Answered by the new length. From feature level 3."""
+KEEP_LIFETIME: Final = 13
+"""The last change of a request that writes a string: the key keeps the lifetime that it had before the request
+(`core.kept_lifetimes`). From feature level 3."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -59,16 +66,18 @@ IF_KEY_PRESENT: Final = 16
 """If the key holds anything."""
 IF_UNCHANGED: Final = 32
 """Of a whole put (`core.store.PutRequest`)."""
+IF_SCORE_WITHIN: Final = 64
+"""Of a `REMOVE` in a sorted set: if the score is between the two in `value`, or equal to one. From feature level 3."""
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
     cell at the same time may both be told that they were."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=ADOPT)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=KEEP_LIFETIME)]
     name: CellName
     value: CellValue = None
-    conditions: Annotated[int, Meta(ge=0, le=31)] = 0
+    conditions: Annotated[int, Meta(ge=0, le=127)] = 0
 
     @property
     def removes(self) -> bool:
@@ -80,10 +89,28 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 DELETE: Final = (Change(CLEAR, b""),)
 """Everything that a key holds."""
+KEEP: Final = Change(KEEP_LIFETIME, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 Outcome = Amount | Body | None
 """Of one change."""
 Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
+
+
+_PLACE: Final = Struct(">qq")
+
+
+def patch(offset: int, value: bytes, bytes_max: int) -> tuple[Change, ...]:
+    """Write into a string, which is padded with zeros up to `offset` (-1: its end), and may grow to `bytes_max`."""
+    return Change(PATCH, COUNTER + _PLACE.pack(offset, bytes_max), value), KEEP
+
+
+def place_in(change: Change) -> tuple[int, int]:
+    """The `offset` and `bytes_max` of a `patch`."""
+    return _PLACE.unpack(change.name[1:])
+
+
+def keeps_lifetime(changes: tuple[Change, ...]) -> bool:
+    return len(changes) > 1 and changes[-1].action == KEEP_LIFETIME
 
 
 def writes_stream(changes: tuple[Change, ...]) -> bool:
@@ -106,14 +133,28 @@ def are_possible(changes: tuple[Change, ...]) -> bool:
     """Could a node ask for these? What a peer forwards may be anything that has the right types."""
     if adopts(changes):
         return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_possible(one) for one in changes[2:])
+    if keeps_lifetime(changes):
+        return changes[-1] == KEEP and _writes_string(changes[:-1])
     return all(map(_is_possible, changes))
+
+
+def _writes_string(changes: tuple[Change, ...]) -> bool:
+    last = changes[-1]
+    if not isinstance(last.value, bytes) or last.conditions:
+        return False
+    if last.action == PATCH:
+        is_named = len(last.name) == 1 + _PLACE.size and last.name[:1] == COUNTER
+        return len(changes) == 1 and is_named and place_in(last)[0] >= -1 and place_in(last)[1] <= RECORD_BYTES_MAX
+    return last.action == EXCHANGE and changes[:-1] in ((), DELETE)
 
 
 def _is_possible(change: Change) -> bool:
     kind, value = change.name[:1], change.value
+    if change.conditions & IF_SCORE_WITHIN:
+        return change.action == REMOVE and kind == SORTED_SET and isinstance(value, bytes) and len(value) == 16
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
-    if change.action == ADOPT:
+    if change.action >= ADOPT:
         return False
     if change.action == REMOVE_SEEN:
         return isinstance(value, bytes)

@@ -41,7 +41,8 @@ TOMBSTONE: Final = 1
 BLIND: Final = 1
 """Added to the `kind` of a value that was written without a context, from feature level 2. Never to `VALUE` itself."""
 BY_BUCKET: Final = 2
-"""In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it."""
+"""In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it. From
+feature level 3, it can stand beside `LIFETIME_CHANGED`, which then counts the changes of the value's origin."""
 LIFETIME_CHANGED: Final = 1 << 8
 """What each change of a value's lifetime adds to its `kind`: of two copies, the one with the later change counts."""
 KIND_MAX: Final = 1 << 62
@@ -69,7 +70,14 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Retried operations that have come to their end: what this event has replaced, itself or through what it replaced,
     and its own if it was retried. Another attempt at one of them that turns up counts for nothing."""
     deleted: Operations = ()
-    """Of a delete: the operations that had written what it has replaced itself. A retry may be under way."""
+    """Of a delete: the operations that had written what it has replaced itself. A retry may be under way.
+
+    A value holds its `origin` here, because a further field would change the encoding of every record."""
+
+    @property
+    def origin(self) -> tuple[int, ...]:
+        """Whose lifetime this value has kept (`core.causality.origins`). Empty: it began a lifetime of its own."""
+        return () if self.kind == TOMBSTONE else self.deleted
 
     @property
     def dot(self) -> Dot:
@@ -78,7 +86,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @property
     def ends(self) -> tuple[int, ...]:
         """All operations that have ended, as far as this event tells."""
-        return self.ended + self.deleted
+        return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
 CellName = Annotated[bytes, Meta(max_length=1 + CELL_NAME_BYTES_MAX)]

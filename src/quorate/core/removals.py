@@ -19,7 +19,7 @@ from typing import Final
 
 from quorate.core.causality.actor import member_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change, keeps_lifetime
 from quorate.core.store import PutRequest
 
 NEEDS_REPLICA: Final = (
@@ -56,12 +56,12 @@ def _sets_expiry(change: Change) -> bool:
 
 
 def _expires(request: PutRequest) -> bool:
-    """True if `request` replaces the key with a value that has a lifetime of its own."""
+    """True if `request` replaces the key with a value that has a lifetime of its own, or may have."""
     changes = request.changes
     if not changes:
         return request.ttl_ms > 0 or request.expiry_ms > 0
     action = changes[0].action
-    return action in (CLEAR, EXCHANGE) and any(_sets_expiry(change) for change in changes)
+    return action in (CLEAR, EXCHANGE) and (keeps_lifetime(changes) or any(map(_sets_expiry, changes)))
 
 
 def needs_replica(

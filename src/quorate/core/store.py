@@ -124,6 +124,9 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Set by the node that forwards it."""
     step: Step | None = None
     """It belongs to a transaction (`core.transactions`). From feature level 2."""
+    keeps_lifetime: bool = False
+    """With a context, from feature level 3: the lifetime is the one that was read, and concurrent changes of it apply
+    (`core.kept_lifetimes`)."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -119,6 +119,10 @@ class Transactions(Protocol):
         """Write all keys or none, at one moment between the call and the reply."""
         ...
 
+    def level(self) -> int:
+        """The cluster's feature level."""
+        ...
+
     def can_guess(self) -> bool:
         """True if a commit may be based on guesses (`node.transactions.guesses`)."""
         ...

@@ -90,6 +90,8 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
     if session.is_register(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
+    elif seen is not None and session.coordinates_edits(key):
+        request = replace(request, keeps_lifetime=True)
     return (await session.put(request)).done
 
 

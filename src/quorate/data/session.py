@@ -134,6 +134,14 @@ class Session:
         """True if the key is in a `conflicts=none` bucket."""
         return self.store.bucket_properties(key[0]).serialised
 
+    def coordinates_edits(self, key: Key) -> bool:
+        """True if the key's coordinator can do in one step what otherwise takes a read and a write.
+
+        That needs feature level 3. A `conflicts=none` bucket has transactions instead.
+        """
+        transactions = self.store.transactions()
+        return transactions is not None and transactions.level() >= 3 and not self.is_register(key)
+
     def spans(self, keys: Iterable[Key]) -> bool:
         """True if a transaction can change these keys together."""
         store = self.database.store

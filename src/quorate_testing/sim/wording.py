@@ -23,6 +23,8 @@ from quorate.core.changes import (
     IF_ABSENT,
     IF_PRESENT,
     IF_UNCHANGED,
+    KEEP_LIFETIME,
+    PATCH,
     RAISE,
     RELEASE,
     REMOVE,
@@ -53,6 +55,7 @@ ID_DIGITS = 1_000_000
 _ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
 _ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
 _ACTIONS.update({CLAIM_SOURCE: "claim source", CLAIM_TARGET: "claim target", RELEASE: "release"})
+_ACTIONS.update({PATCH: "patch", KEEP_LIFETIME: "keep lifetime"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _UNTOLD = frozenset(
     {

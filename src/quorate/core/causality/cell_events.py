@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
-    as_blind,
     context_of,
-    kind_of,
     own_expiry_ms,
     update,
     with_lifetime,
@@ -22,7 +22,9 @@ from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import Generation, claimed, generation_of, has_generations
+from quorate.core.kept_lifetimes import KeptLifetime, may_live_elsewhere
 from quorate.core.record_types import (
+    BLIND,
     TOMBSTONE,
     VALUE,
     Actor,
@@ -40,6 +42,7 @@ from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, mark
 EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
 longer lifetime to arrive."""
+NOTHING_KEPT: Final = KeptLifetime()
 _PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is not kept."""
 
@@ -89,6 +92,8 @@ class CellEvent:
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_lifetime = False
+        self.kept: KeptLifetime = NOTHING_KEPT
+        """What the string that the event writes takes over from the value that it replaces."""
         self.restarts_ttl = True
         """False if the event only takes back a write that had to be refused."""
         self.reset_names: set[bytes] = set()
@@ -123,7 +128,7 @@ class CellEvent:
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)
 
-    def result(self, string: bytes | None, cells: Cells, counter: int) -> Record:
+    def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
         """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
@@ -132,10 +137,9 @@ class CellEvent:
         keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
         if string is not None:
-            kind = kind_of(self.expiry_ms, self.own) if self._level_2 else VALUE
-            siblings = self._only_sibling(string, as_blind(kind) if self.merges else kind, self.expiry_ms)
+            siblings = self._siblings_with(string)
         elif not lives and not expired:
-            siblings = self._only_sibling(b"", TOMBSTONE, 0)
+            siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
         values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
@@ -152,9 +156,26 @@ class CellEvent:
         own_lifetime = self._own_lifetime(lives, keeps_from) if values else []
         return Record(clock, siblings, (self.cell(LATEST, lifetime), *marks, *own_lifetime) + values)  # noqa: RUF005
 
-    def _only_sibling(self, value: bytes, kind: int, expiry_ms: int) -> list[Sibling]:
+    def _siblings_with(self, string: Sibling) -> list[Sibling]:
+        """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
+        and may have been prolonged."""
+        kept = self.kept if self.merges else NOTHING_KEPT
+        kept = kept.changed(self.now_ms) if self.sets_lifetime else kept
+        blind = bool(string.kind & BLIND)
+        kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
+        new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
+        if not kept.origin:
+            return [new]
+        siblings = [replace(new, deleted=kept.origin)]
+        if not blind and not self._rules.last_write_wins:
+            expired = may_live_elsewhere(self._record, self.now_ms, self._rules.apart_since_ms)
+            siblings += [one for one in expired if one.actor != self.actor]
+        return sorted(siblings, key=lambda one: one.dot)
+
+    def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
         record = Record(self._record.clock, self._record.siblings)
-        return update(record, context_of(record), self.actor, self.time, value, "", kind, expiry_ms, 0).siblings
+        seen = context_of(record)
+        return update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
 
     def _keeps_from(self) -> int:
         """The HLC time from which on expired values stay in the record."""
@@ -197,7 +218,7 @@ class CellEvent:
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_lifetime:
-            return with_lifetime(string, max(expiry_ms, self.now_ms) if expiry_ms else 0)
+            return with_lifetime(string, max(expiry_ms, self.now_ms) if expiry_ms else 0, now_ms=self.now_ms)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
             return with_lifetime(string, expiry_ms, own=False)  # The bucket's `ttl` is new, or shorter now.

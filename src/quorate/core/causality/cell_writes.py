@@ -12,8 +12,9 @@ from typing import Final
 
 from quorate.core import cells as read
 from quorate.core import seen
-from quorate.core.causality.cell_events import CellEvent, Rules
+from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent, Rules
 from quorate.core.causality.cells import place_of
+from quorate.core.causality.dotted_version_vectors import as_blind
 from quorate.core.causality.version_vectors import covers
 from quorate.core.changes import (
     ADD,
@@ -29,19 +30,37 @@ from quorate.core.changes import (
     IF_KEY_PRESENT,
     IF_LESS,
     IF_PRESENT,
+    IF_SCORE_WITHIN,
+    KEEP_LIFETIME,
+    PATCH,
     RAISE,
+    RELEASE,
     REMOVE,
     REMOVE_SEEN,
     UNCHANGED,
     WITHDRAW,
     Change,
     Outcome,
+    place_in,
 )
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import holds_values
+from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
 from quorate.core.numbers import amount_of, number_of, refuse_overflow, text_of, total
-from quorate.core.record_types import Actor, Cell, Cells, CellValue, Context, Mark, Record, Sibling, StoredValue, Sum
+from quorate.core.record_types import (
+    VALUE,
+    Actor,
+    Cell,
+    Cells,
+    CellValue,
+    Context,
+    Mark,
+    Record,
+    Sibling,
+    StoredValue,
+    Sum,
+)
 from quorate.core.sums import marks_for, run_of, without_marked
 
 _name: Final = attrgetter("name")
@@ -121,12 +140,14 @@ class CellWrite:
             if isinstance(rehearsed, CallerError):
                 raise rehearsed
             return rehearsed
-        if changes[0].action >= CLAIM_SOURCE:
+        if CLAIM_SOURCE <= changes[0].action <= RELEASE:
             return [1]  # It has only waited for earlier writes.
         if changes[0].action != CLEAR:
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
+        if changes[-1].action == KEEP_LIFETIME:
+            return self._apply_keeping_lifetime(changes[:-1])
         before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared)
-        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime)
+        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.kept)
         self._growth, self._resets = (0, 0), []
         try:
             outcomes = [self._apply(change) for change in changes]
@@ -134,10 +155,44 @@ class CellWrite:
         except CallerError:
             self._shown = None
             self._written, self._cells, self._siblings, self.changed, event.cleared = before
-            event.since, event.expiry_ms, event.own, event.sets_lifetime = lifetime
+            event.since, event.expiry_ms, event.own, event.sets_lifetime, event.kept = lifetime
             raise
         event.reset_names.update(self._resets)
         return outcomes
+
+    def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
+        """They write a string. Only a patch can be refused, before it has changed anything."""
+        event, kept = self.event, self._lifetime_to_keep()
+        outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
+        event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
+        outcomes.append(None)
+        return outcomes
+
+    def _lifetime_to_keep(self) -> KeptLifetime:
+        """That of the record, as the earlier requests of this event have left it."""
+        event = self.event
+        if not self.changed:
+            return lifetime_to_keep(self._record, event.now_ms)
+        if not self._siblings and not self._now():
+            return NOTHING_KEPT
+        kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
+        kept = kept.changed(event.now_ms) if event.sets_lifetime else kept
+        return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1)
+
+    def _patch(self, change: Change) -> int:
+        strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        old, content_type = (strings[-1].value, strings[-1].content_type) if strings else (b"", "")
+        (offset, bytes_max), part = place_in(change), change.value
+        assert isinstance(part, bytes)
+        offset = len(old) if offset < 0 else offset
+        size = max(len(old), offset + len(part))
+        if size > bytes_max:
+            raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
+        value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
+        self._clear()
+        # An edited number is unlikely to be JSON.
+        self._write_string(value, "" if content_type == read.NUMBER_TYPE else content_type, blind=False)
+        return size
 
     def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
         """Remove what the event `dot` wrote under `name`."""
@@ -203,9 +258,7 @@ class CellWrite:
         if name == read.EXPIRY and action == ASSIGN:
             return self._set_lifetime(change.value)
         if action == REMOVE:
-            if cells:
-                self._reset(name, [])
-            return int(bool(cells))
+            return self._remove(change, cells) if cells else 0
         if action == REMOVE_SEEN:
             assert isinstance(change.value, bytes)
             return self._remove_seen(name, cells, seen.decode(change.value))
@@ -224,6 +277,11 @@ class CellWrite:
             return ADDED
         return CHANGED if read.value_of(self._written[name]) != self._value(cells) else UNCHANGED
 
+    def _remove(self, change: Change, cells: list[Cell]) -> Outcome:
+        score = self._value(cells) if change.value == b"" else None
+        self._reset(change.name, [])
+        return read.score_of(score) if isinstance(score, float) else 1
+
     def _set_lifetime(self, expiry_ms: CellValue) -> int:
         assert isinstance(expiry_ms, int)
         event = self.event
@@ -238,6 +296,10 @@ class CellWrite:
             return bool(self._siblings) or read.has_names(self._now())
         if (conditions & IF_ABSENT and cells) or (conditions & IF_PRESENT and not cells):
             return False
+        if cells and conditions & IF_SCORE_WITHIN:
+            score, bounds = self._value(cells) or 0.0, change.value
+            assert isinstance(score, float) and isinstance(bounds, bytes)
+            return read.score_in(bounds[:8]) <= score <= read.score_in(bounds[8:])
         if not cells or not conditions & (IF_GREATER | IF_LESS):
             return True
         old = self._value(cells) or 0.0
@@ -341,7 +403,7 @@ class CellWrite:
         self._cells = ()
         self._siblings = []
         self._shown = None
-        self.event.cleared = True
+        self.event.cleared, self.event.kept = True, NOTHING_KEPT
         self.event.begin_generation()
         # What has expired goes too: a longer lifetime from elsewhere must not bring back what was deleted.
         self.changed |= had or holds_values(self._record)
@@ -414,8 +476,10 @@ class CellWrite:
             self._add(name, cells, amount_of(-number))
         return int(number is not None)
 
-    def _write_string(self, value: bytes) -> None:
-        self._siblings = [Sibling(self._actor, self._counter, self.event.time, value)]
+    def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
+        """`blind`: the value is not made from the one that it replaces."""
+        kind = as_blind(VALUE) if blind else VALUE
+        self._siblings = [Sibling(self._actor, self._counter, self.event.time, value, content_type, kind)]
         self.changed = True
 
     def _string(self) -> Sibling | None:
@@ -447,5 +511,4 @@ class CellWrite:
         """The record after the event; the very `record` if nothing has changed."""
         if not self.changed:
             return self._record
-        string = self._string()
-        return self.event.result(None if string is None else string.value, self._now(), self._last_counter)
+        return self.event.result(self._string(), self._now(), self._last_counter)

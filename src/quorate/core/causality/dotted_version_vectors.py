@@ -14,7 +14,9 @@ for Eventually Consistent Stores", DAIS 2014):
   beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
   `resolve_last_write_wins` after `sync` keeps the three laws, except beside late attempts, where it still converges;
 - a string's lifetime belongs to its sibling, and the later change of it wins. So a change goes wherever the value
-  goes, and never brings back a value that was overwritten meanwhile. `core.generations` extends this to cells.
+  goes, and never brings back a value that was overwritten meanwhile. `core.generations` extends this to cells, and
+  `origins` to values that keep the lifetime of the one that they replace. For those lifetimes alone, the order of
+  merges can matter.
 
 Rejected: a version vector a sibling, with which a coordinator cannot tell two writes of one stale context apart
 without an entry for each client; a causal graph, which is exact and unbounded (the tests use one as the judge).
@@ -26,6 +28,7 @@ from msgspec.structs import replace
 
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
+from quorate.core.causality.origins import next_change, with_latest_lifetimes
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
 from quorate.core.limits import ENDED_MAX
@@ -70,10 +73,18 @@ def sync(left: Record, right: Record) -> Record:
 def _sync_with_cells(left: Record, right: Record) -> Record:
     cells = sync_cells(left, right)
     merged = sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
+    siblings = with_latest_lifetimes(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
     for side in (left, right):
-        if cells == side.cells and merged.siblings == side.siblings and merged.clock == side.clock:
+        if cells == side.cells and siblings == side.siblings and merged.clock == side.clock:
             return side
-    return Record(merged.clock, merged.siblings, cells)
+    return Record(merged.clock, siblings, cells)
+
+
+def _any_origin(siblings: list[Sibling]) -> bool:
+    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+        if sibling.deleted and sibling.kind != TOMBSTONE:
+            return True
+    return False
 
 
 def _stand_against(siblings: list[Sibling], other: Record) -> bool:
@@ -82,7 +93,7 @@ def _stand_against(siblings: list[Sibling], other: Record) -> bool:
     for sibling in siblings:
         if clock.get(sibling.actor, 0) >= sibling.counter and sibling not in other.siblings:
             return False
-    return True
+    return not _any_origin(siblings)
 
 
 def _merge(left: Record, right: Record) -> Record:
@@ -99,6 +110,8 @@ def _merge(left: Record, right: Record) -> Record:
         if left.clock.get(sibling.actor, 0) < sibling.counter:
             kept[dot] = sibling
     siblings = [kept[dot] for dot in sorted(kept)]
+    if _any_origin(siblings):
+        siblings = with_latest_lifetimes(siblings, left, right)
     for side in (left, right):
         if clock == side.clock and siblings == side.siblings:
             return side
@@ -204,7 +217,7 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl:
     """
     expiry_ms = max(expiry_ms, now_ms) if expiry_ms else 0
     siblings = [
-        with_lifetime(sibling, expiry_ms)
+        with_lifetime(sibling, expiry_ms, now_ms=now_ms)
         if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
         else sibling
         for sibling in record.siblings
@@ -218,7 +231,7 @@ def own_expiry_ms(kind: int, expiry_ms: int) -> int:
     Feature level 1 does not store where a lifetime comes from, so all its lifetimes count as a command's: a value
     that was made permanent must not start to expire.
     """
-    return expiry_ms if kind >= LIFETIME_CHANGED or kind == VALUE else -1
+    return expiry_ms if kind % LIFETIME_CHANGED < BY_BUCKET else -1
 
 
 def kind_of(expiry_ms: int, own: bool) -> int:
@@ -233,20 +246,20 @@ def as_blind(kind: int) -> int:
     return (kind or LIFETIME_CHANGED) + BLIND
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True) -> Sibling:
+def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True, now_ms: int = 0) -> Sibling:
     """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
-    blind = sibling.kind & BLIND
+    blind, changes = sibling.kind & BLIND, sibling.kind // LIFETIME_CHANGED
     if own:
-        kind = min(sibling.kind - sibling.kind % LIFETIME_CHANGED + LIFETIME_CHANGED + blind, KIND_MAX)
+        kind = max(changes, next_change(sibling.origin, changes, now_ms)) * LIFETIME_CHANGED + blind
     else:
-        kind = min(sibling.kind + BY_BUCKET, LIFETIME_CHANGED - BY_BUCKET + blind)
+        kind = min(sibling.kind + BY_BUCKET, (changes + 1) * LIFETIME_CHANGED - BY_BUCKET + blind)
     return Sibling(
         sibling.actor,
         sibling.counter,
         sibling.time,
         sibling.value,
         sibling.content_type,
-        kind,
+        min(kind, KIND_MAX),
         expiry_ms,
         sibling.operation,
         sibling.ended,
@@ -439,7 +452,8 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 def has_ended(record: Record, operation: int) -> bool:
     """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
     for sibling in record.siblings:
-        if (operation in sibling.ended or operation in sibling.deleted) and operation != sibling.operation:
+        has_replaced = operation in sibling.ended or (operation in sibling.deleted and sibling.kind == TOMBSTONE)
+        if has_replaced and operation != sibling.operation:
             return True
     return False
 

@@ -1,17 +1,17 @@
 """Removes members that are chosen from a collection, as SPOP and ZPOPMIN do.
 
-In a `conflicts=none` bucket, each member goes to exactly one client. In an always-writable bucket, two clients on
-different nodes can get the same member. Clients of one node choose different members there, so one write can serve them
-all.
+In a `conflicts=none` bucket, each member goes to exactly one client. In an always-writable bucket, a client gets only
+the members that the key's coordinator has removed for it, and chooses again if there were none. Two clients get the
+same member only from two coordinators. Clients of one node choose different members, so one write can serve them all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Final, TypeVar
 
-from quorate.core.changes import REMOVE, Change
+from quorate.core.changes import REMOVE, Change, Outcome
 from quorate.core.limits import CELLS_MAX
 from quorate.core.pages.members import Members
 from quorate.core.store import Failure
@@ -24,12 +24,16 @@ from quorate.data.types import cells
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
 """Maps the names of the cells to remove to their results, and skips the names in its second argument."""
+Rescore = Callable[[T, bytes], T]
+"""Gives a result the score that its member had when it was removed. It may have changed since the read."""
 
 ATTEMPTS_MAX: Final = 100
 _MISSED: Final = Failure("overloaded", "other clients have taken the members that were chosen", [], 10)
 
 
-async def take(session: Session, key: Key, kind: bytes, chooser: Callable[[Session], Choose[T]]) -> list[T]:
+async def take(
+    session: Session, key: Key, kind: bytes, chooser: Callable[[Session], Choose[T]], rescore: Rescore[T] | None = None
+) -> list[T]:
     """`chooser` is called for each attempt."""
 
     async def attempts(session: Session) -> list[T]:
@@ -43,15 +47,19 @@ async def take(session: Session, key: Key, kind: bytes, chooser: Callable[[Sessi
             chosen = await cells.look(session, key, kind, partial(reader, chooser(session)), before_write=True)
             if not chosen:
                 return []
-            if removed := await _remove(session, key, list(chosen), taken):
-                return [chosen[name] for name in removed]
+            if removed := await _remove(session, key, list(chosen), taken, rescore is not None):
+                return _results(chosen, rescore, removed)
         raise Failed(_MISSED)
 
     return await atomically_if_possible(session, [key], attempts)
 
 
 async def take_many(
-    session: Session, key: Key, count: int, choose: Callable[[Session, int], Operation[list[tuple[bytes, T]]]]
+    session: Session,
+    key: Key,
+    count: int,
+    choose: Callable[[Session, int], Operation[list[tuple[bytes, T]]]],
+    rescore: Rescore[T] | None = None,
 ) -> list[T]:
     """As `take`, while other requests run. `choose` reads up to a number of names, each with its result."""
     count = min(count, CELLS_MAX)
@@ -64,21 +72,31 @@ async def take_many(
             chosen = dict(([one for one in found if one[0] not in others] or found)[:count])
             if not chosen:
                 return []
-            if removed := await _remove(session, key, list(chosen), taken):
-                return await slices.mapped(session, removed, partial(map, chosen.pop))
+            if removed := await _remove(session, key, list(chosen), taken, rescore is not None):
+                return await slices.mapped(session, removed, partial(_results, chosen, rescore))
         raise Failed(_MISSED)
 
     return await atomically_if_possible(session, [key], attempts)
 
 
-async def _remove(session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]]) -> list[bytes]:
-    """The names that were still there. They are in `taken` during the write."""
+def _results(chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterable[tuple[bytes, Outcome]]) -> list[T]:
+    return [
+        rescore(chosen.pop(name), outcome) if rescore and isinstance(outcome, bytes) else chosen.pop(name)
+        for name, outcome in removed
+    ]
+
+
+async def _remove(
+    session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]], with_scores: bool
+) -> list[tuple[bytes, Outcome]]:
+    """The names that were still there, each with its outcome. They are in `taken` during the write."""
+    ask = b"" if with_scores and session.coordinates_edits(key) else None
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own
-    outcomes = await session.outcome(cells.change(session, key, [Change(REMOVE, name) for name in names]))
+    outcomes = await session.outcome(cells.change(session, key, [Change(REMOVE, name, ask) for name in names]))
     if left := taken.pop(key, frozenset()) - own:
         taken[key] = left
     if isinstance(outcomes, Failure):
         raise Failed(outcomes)
-    return [name for name, removed in zip(names, outcomes, strict=True) if removed]
+    return [removed for removed in zip(names, outcomes, strict=True) if removed[1]]

@@ -7,11 +7,11 @@ members that are added between its read and its write.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
-from math import isnan
+from math import inf, isnan, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
 from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
-from quorate.core.changes import ADDED, ALWAYS, CHANGED
+from quorate.core.changes import ADDED, ALWAYS, CHANGED, IF_SCORE_WITHIN, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.layout import SCORE_BYTES
@@ -87,14 +87,18 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
         return await slices.mapped(session, entries, lambda part: [(SORTED_SET + one[1], one) for one in part])
 
     if count > CHANGES_PER_TURN_MAX:
-        return await pops.take_many(session, key, count, choose_many)
+        return await pops.take_many(session, key, count, choose_many, _with_score)
 
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
         entries = ByRank(0, count + len(taken) - 1, highest).of(_sorted(session, key, found)) if count else []
         free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
         return {SORTED_SET + entry[1]: entry for entry in free[:count]}
 
-    return await pops.take(session, key, SORTED_SET, lambda _: choose)
+    return await pops.take(session, key, SORTED_SET, lambda _: choose, _with_score)
+
+
+def _with_score(entry: Entry, score: bytes) -> Entry:
+    return score_in(score), entry[1]
 
 
 def _members(entries: Iterable[Entry]) -> list[cells.Member]:
@@ -201,7 +205,20 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
                 await cells.rewrite(session, key, SORTED_SET, await slices.mapped(session, rest, _members))
                 return len(span)
     entries = await entries_in(session, key, chosen, to_write=True)
-    return await remove(session, key, [member for _, member in entries]) if entries else 0
+    if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
+        return await remove(session, key, [member for _, member in entries]) if entries else 0
+    # A member stays if another client has moved it out of the range since the read.
+    bounds = b"".join(map(score_of, _scores_within(chosen, entries)))
+    changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)
+    return (await cells.change(session, key, await slices.collected(session, changes))).count(1)
+
+
+def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
+    """The lowest and the highest score that belong to an ascending range, in which these `entries` were found."""
+    if isinstance(chosen, ByRank):
+        return -inf if chosen.first == 0 else entries[0][0], inf if chosen.last == -1 else entries[-1][0]
+    low, high = cast(float, chosen.low.value), cast(float, chosen.high.value)
+    return nextafter(low, inf) if chosen.low.after else low, high if chosen.high.after else nextafter(high, -inf)
 
 
 async def _replace(session: Session, key: Key, entries: list[Entry]) -> int:

@@ -1,7 +1,8 @@
 """Strings. A reader that wants one value gets the latest sibling, which is the same on every node.
 
 Conditions need a `conflicts=none` bucket: elsewhere, two concurrent writers could both succeed. In an always-writable
-bucket, an operation that reads and then writes leaves a concurrent value as a sibling.
+bucket, the key's coordinator does a patch or a put that keeps the lifetime in one step. Below feature level 3, these
+read and then write.
 
 `ttl_ms` and `expiry_ms` are as in `lifetimes`.
 """
@@ -15,13 +16,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE
-from quorate.core.changes import ALWAYS, ASSIGN, EXCHANGE, IF_ABSENT, IF_PRESENT, Change
+from quorate.core.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
 from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.core.record import Sibling
 from quorate.core.store import GetResult, KeyStore, PutRequest
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
+from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
@@ -143,6 +145,12 @@ class SetOptions(NamedTuple):
 async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     """Returns the old value if the options ask for it, or else whether the value was written."""
     _check(session, key, value, options.condition != ALWAYS or options.test is not None)
+    if options.keep_lifetime and session.coordinates_edits(key):
+        require(session.account, Need.READ, key[0])
+        changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP)
+        old = (await session.put(PutRequest(*key, changes=changes))).outcomes[-2]
+        assert old is None or isinstance(old, bytes)
+        return old if options.get else True
     if options.test is not None or (options.keep_lifetime and options.condition != IF_ABSENT):
         return await _put_after_read(session, key, value, options)
     if options.get:
@@ -178,19 +186,32 @@ async def delete_if(session: Session, key: Key, test: Test) -> bool:
 
 async def append(session: Session, key: Key, suffix: bytes) -> int:
     """Returns the new length."""
+    if session.coordinates_edits(key):
+        return await _patch(session, key, -1, suffix)
     return await edit(session, key, lambda value: value + suffix, creates=True)
 
 
-async def set_range(session: Session, key: Key, offset: int, patch: bytes) -> int:
+async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int:
     """Overwrite a part of the value, which is padded with zeros up to `offset`. Returns the new length."""
-    end, most = offset + len(patch), session.database.value_bytes_max
-    if patch and end > most:
+    end, most = offset + len(part), session.database.value_bytes_max
+    if part and end > most:
         raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): a value has at most {most} bytes")
+    if part and session.coordinates_edits(key):
+        return await _patch(session, key, offset, part)
 
     def patched(value: bytes) -> bytes:
-        return value[:offset].ljust(offset, b"\0") + patch + value[end:] if patch else value
+        return value[:offset].ljust(offset, b"\0") + part + value[end:] if part else value
 
-    return await edit(session, key, patched, creates=bool(patch))
+    return await edit(session, key, patched, creates=bool(part))
+
+
+async def _patch(session: Session, key: Key, offset: int, part: bytes) -> int:
+    require(session.account, Need.READ, key[0])
+    session.database.check_value(part)
+    changes = patch(offset, part, session.database.value_bytes_max)
+    size = (await session.put(PutRequest(*key, changes=changes))).outcomes[0]
+    assert isinstance(size, int)
+    return size
 
 
 @read_modify_write

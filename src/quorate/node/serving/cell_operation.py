@@ -22,7 +22,7 @@ from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long
+from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -190,11 +190,14 @@ class CellOperation:
         if failure.kind != "caller" or self._held or len(refused) in (0, len(self._requests)):
             self._fail(failure)
             return
+        self._leave_out(refused, failure)
+        self.start()
+
+    def _leave_out(self, refused: list[WaitingRequest], failure: Failure) -> None:
         self._requests = [one for one in self._requests if one not in refused]
         self._changes = [one.request.changes for one in self._requests]
         for one in refused:
             one.answer(failure)
-        self.start()
 
     def _refusal(self, error: StorageError | CallerError) -> Failure:
         if isinstance(error, CallerError):
@@ -395,6 +398,8 @@ class CellOperation:
                 return
             # The bucket stays writable. If a node that stores the write knows more, the reply says so.
             self._read_failure = result
+            if not self._go_on_without_read(result):
+                return
         elif coordinator.view.version == get.version:
             self._settled = True
             if len(get.answers) >= self._w() and not get.behind(get.digest):
@@ -409,6 +414,18 @@ class CellOperation:
             self._fail(Failure("unavailable", f"this node cannot store what the others hold: {error}"))
             return
         self.start()
+
+    def _go_on_without_read(self, failure: Failure) -> bool:
+        """Refuse the requests that take over the old value or lifetime: a stale one would hide the right one.
+
+        Returns whether any request is left.
+        """
+        refused = [one for one in self._requests if keeps_lifetime(one.request.changes)]
+        if len(refused) == len(self._requests):
+            self._fail(failure)
+            return False
+        self._leave_out(refused, failure)
+        return True
 
     def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
         """Take in the records that were read. Raises `StorageError`, `PeerError`."""

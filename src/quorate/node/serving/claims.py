@@ -1,7 +1,8 @@
 """Lets moves (RENAME, SMOVE) take turns at the coordinator of a key, where no transaction can do that.
 
 A move claims both its keys, copies the value, removes what it has read, and releases them. Other claims wait meanwhile.
-At the source, so do writes that hand a value to their client, such as GETSET and SPOP. All other writes go on.
+At the source, so do writes that hand a value to their client, such as GETSET and SPOP, and those that a copy
+would miss: APPEND, and EXPIRE of cells. All other writes go on.
 
 Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
 
@@ -18,7 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, RELEASE, REMOVE
+from quorate.core.cells import EXPIRY
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 
@@ -42,13 +44,16 @@ _Reply = Callable[[PutResult | Failure], None]
 
 def is_claim(request: object) -> bool:
     """True for a claim or a release. All nodes send these to the first usable replica, even if it is slow."""
-    return isinstance(request, PutRequest) and bool(request.changes) and request.changes[0].action >= CLAIM_SOURCE
+    if not isinstance(request, PutRequest) or not request.changes:
+        return False
+    return CLAIM_SOURCE <= request.changes[0].action <= RELEASE
 
 
 def may_wait(request: PutRequest) -> bool:
     """True if a claim can make `request`, which has changes, wait."""
-    action = request.changes[0].action
-    return action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE) and request.step is None
+    first = request.changes[0]
+    waits = first.action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
+    return waits and request.step is None
 
 
 class _Claim:

@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from quorate.core.changes import adopts, is_long
+from quorate.core.changes import PATCH, adopts, is_long
 from quorate.core.limits import CHANGES_WAITING_MAX
 from quorate.core.store import Failure, GetRequest, PutRequest
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
+_PATCHES_MAX: Final = 32
+"""In one operation. Each copies the whole string, and no other request runs meanwhile."""
 _BUSY: Final = "too many writes of this key are waiting for each other"
 _TOO_LATE: Final = "other writes of this key took up all the time"
 _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
@@ -128,7 +130,11 @@ class KeyQueues:
 
 def _together(waiting: list[WaitingRequest]) -> int:
     """How many of the first requests one operation can do. A long write, or an adoption, is done alone."""
+    patches = 0
     for place, one in enumerate(waiting):
-        if isinstance(one.request, PutRequest) and (adopts(one.request.changes) or is_long(one.request.changes)):
-            return max(1, place)
+        request = one.request
+        if isinstance(request, PutRequest) and (changes := request.changes):
+            patches += int(changes[0].action == PATCH)
+            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX:
+                return max(1, place)
     return len(waiting)

@@ -27,12 +27,14 @@ from quorate.core.causality.dotted_version_vectors import (
     resolve_last_write_wins,
     sync,
     update,
+    winner,
     with_all_attempts,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.version_vectors import descends, end_of_block
-from quorate.core.changes import Change
+from quorate.core.changes import PATCH, Change
 from quorate.core.errors import CallerError
+from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep, may_live_elsewhere
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import SIBLINGS_MAX
 from quorate.core.messages import NO_PREVIOUS
@@ -86,6 +88,24 @@ def _result_beside_others(
     return PutResult(put_context(new, replaced, own, name), count)
 
 
+def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+    """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
+    if not request.repeated:
+        raise CallerError(ENDED)
+    context = put_context(record, {} if request.context is None else request.context.clock, None, name)
+    return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
+
+
+def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
+    """Give the new value in `made`, which is the latest, an origin (`core.causality.origins`)."""
+    if not origin:
+        return made
+    record = decode_record(made[1])
+    new = winner(record.siblings)
+    siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
+    return made[0], encode_record(Record(record.clock, siblings, record.cells)), made[2], made[3], made[4]
+
+
 class NewVersions:
     """The events of this store."""
 
@@ -111,10 +131,8 @@ class NewVersions:
     ) -> Coordinated:
         """Make the record that `request` leads to, or the second round of its put. Nothing is written yet.
 
-        `ttl_ms`: the lifetime of values that have none of their own.
-
-        Raises `CallerError` for the context of another key, the operation id of another write, or if the key would get
-        too many siblings, `Overloaded` if no epoch is at hand.
+        `ttl_ms`: the lifetime of values that have none of their own. Raises `Overloaded` if no epoch is at hand, and
+        `CallerError` for the context of another key, the operation id of another write, or too many siblings.
         """
         if first is not None:
             return self._second_round(key, found, *first, last_write_wins)
@@ -127,15 +145,14 @@ class NewVersions:
         if operation and record is not None:
             done = done_before(record, request)
             if has_ended(record, operation):
-                if not request.repeated:
-                    raise CallerError(ENDED)
-                context = put_context(record, seen.clock if seen is not None else {}, None, name)
-                return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
+                return _ended_before(record, marker, request, name)
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
         if seen is not None and (has_cells or seen.marks):
             self._refuse_inexact(record, seen)
+        if seen is not None and request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
+            return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins)
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
             now_ms, level = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0, self._view.level
@@ -157,6 +174,23 @@ class NewVersions:
             request.repeated,
             seen.clock if last_write_wins and seen is not None and has_cells else None,
         )
+
+    def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptLifetime:
+        """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
+        if record is None or not descends(record.clock, seen.clock):
+            return KeptLifetime()
+        return lifetime_to_keep(record, self._clock.wall_ms())
+
+    def _add_keeping(
+        self, found: Previous, name: int, seen: Context, put: PutRequest, kept: KeptLifetime, ttl_ms: int, lww: bool
+    ) -> Coordinated:
+        own = kept.expiry_ms >= 0
+        expiry_ms = kept.expiry_ms if own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
+        kind, cells = kept.kind(expiry_ms, own, False), seen.clock if lww and found[0] and found[0].cells else None
+        made = self._add(
+            found, name, seen, lww, put.value, put.content_type, kind, expiry_ms, put.operation, put.repeated, cells
+        )
+        return _with_origin(made, kept.origin)
 
     def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
         """Feature level 1 has no marks, so a refusal would not help there."""
@@ -273,7 +307,7 @@ class NewVersions:
                 made = self._add(
                     found, name, seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, keeps
                 )
-                return made[0], made[1], made[2], NO_PREVIOUS, False
+                return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.origin)
         if last_write_wins:
             new = resolve_last_write_wins(new)
         seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells))
@@ -314,6 +348,12 @@ class NewVersions:
         minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
+        if rules.apart_since_ms and record is not None and any(change.action == PATCH for change in changes):
+            # The strings that a patch spares must stay the last events of their actors.
+            spared = [one.actor for one in may_live_elsewhere(record, now_ms, rules.apart_since_ms)]
+            if actor in spared and not rules.last_write_wins:
+                seen = {other: counter for other, counter in record.clock.items() if other not in spared}
+                actor = unobstructed(marker, record, seen) or self._epochs.mint()
         time = self._hybrid_clock.tick(now_ms, context_of(record).time)
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 

@@ -75,6 +75,9 @@ class Committer:
         commit = _Commit(self._coordinator, request, self._distance_ms())
         run(self._backup_pause.outside(lambda: self._run(commit, reply)), _ignore)
 
+    def level(self) -> int:
+        return self._coordinator.view.level
+
     def can_guess(self) -> bool:
         return self._coordinator.view.level >= 3  # Older nodes give a verdict as if every version were decided.
 

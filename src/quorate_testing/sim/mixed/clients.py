@@ -67,7 +67,9 @@ class Subject:
 
 
 class Clients:
-    def __init__(self, cluster: Cluster, trace: Trace) -> None:
+    def __init__(self, cluster: Cluster, trace: Trace, level: int) -> None:
+        """`level`: as in `SimOptions`."""
+        self._level = level
         self._cluster = cluster
         self._trace = trace
         self._ports = RedisPorts(cluster)
@@ -75,6 +77,7 @@ class Clients:
         self.round = 0
         self.disturbed = False
         """There were faults in this round."""
+        self.ever_disturbed = False
         self.moving = False
         """A region joins in this round. Its clients may miss their own latest writes."""
 
@@ -149,6 +152,8 @@ class Clients:
             ttls_ms={KEY: 1000 * bucket.ttl_s, TWIN: 0},
             region=region,
             overlaps=bucket.conflicts == ("none",) or (no_fallbacks and not self.moving),
+            edits_in_one_step=self._level not in (1, 2),
+            one_coordinator=not (self.ever_disturbed or cluster.layout.regions),
             watched=watch.commands[0][-1] if watch else "",
             follows=watch or subject.contexts.get(commands[0][-1], ("", None))[1],
         )

@@ -73,7 +73,7 @@ class MixedSimulation:
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
         self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
-        self._clients = Clients(cluster, self.trace)
+        self._clients = Clients(cluster, self.trace, options.level)
         self._operator = Operator(cluster)
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
         self._scene = scene = Scene(cluster, stakes, streams, self.trace, options.skipped)
@@ -196,6 +196,7 @@ class MixedSimulation:
         self._prepare_expiry(number)
         clients.round += 1
         clients.disturbed = "fault" in self._features and rng.chance(0.7)
+        clients.ever_disturbed |= clients.disturbed
         self._scene.running, self._returned = True, []
         if clients.disturbed:
             self._schedule_faults(number, rng)

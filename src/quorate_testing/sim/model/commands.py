@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from quorate_testing.sim.model.facts import (
     HASH,
     HYPERLOGLOG,
+    LIFETIME,
     LIST,
     LONG_AGO,
     NEVER,
@@ -75,6 +76,23 @@ def _put(key: Key, value: str, content_type: str = "", own_end: Moment | None = 
     key.begin(own_end)
 
 
+def _put_keeping_lifetime(step: Step, key: Key, value: str, content_type: str = "") -> None:
+    if step.inherits and key.lifetime is not None:
+        key.rewrite(value, content_type)
+    else:
+        _put(key, value, content_type, _passed_on(step, key))
+
+
+def _append(step: Step, key: Key, more: str) -> int:
+    value, content_type = key.string()
+    expired = [fact for fact in key.all if fact not in key.live and (is_text(fact) or fact.type == LIFETIME)]
+    # An edited number is no longer JSON.
+    _put_keeping_lifetime(step, key, value + more, "" if content_type == "application/json" else content_type)
+    if not step.alone and any(map(is_text, expired)) and key.choose.maybe():
+        key.restore(expired)  # The other side of a partition may have prolonged them.
+    return len(value + more)
+
+
 def _strings(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["GET"]:
@@ -86,7 +104,10 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
             if options[:1] == ["KEEPTTL"] and options[-1].startswith("@"):
                 earlier = sorted(lifetimes_in(_context(step, options[-1])[1]), key=lambda one: one[:5])
                 key.lifetime = key.choose.one_of(earlier) if earlier else None
-            _put(key, value, own_end=_passed_on(step, key) if "KEEPTTL" in options else end)
+            if "KEEPTTL" in options:
+                _put_keeping_lifetime(step, key, value)
+            else:
+                _put(key, value, own_end=end)
             return "OK"
         case ["GETSET", value]:
             old = key.get(STRING)
@@ -98,10 +119,7 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
                 key.clear()
             return old
         case ["APPEND", more]:
-            value, content_type = key.string()
-            # An edited number is no longer JSON.
-            _put(key, value + more, "" if content_type == "application/json" else content_type, _passed_on(step, key))
-            return len(value + more)
+            return _append(step, key, more)
         case ["INCRBY", amount]:
             return _increment(key, STRING, "", int(amount))
     raise ValueError(words)

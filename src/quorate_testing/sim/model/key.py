@@ -45,6 +45,8 @@ class Step:
     """No other write is concurrent, so what has expired is gone for good."""
     unfinished: bool
     """Its outcome is unknown."""
+    inherits: bool
+    """A value that keeps the key's lifetime must get the concurrent changes of it."""
     first_of_round: int
     """Writes with lower numbers are known to all replicas."""
     facts: set[Fact]
@@ -125,10 +127,33 @@ class Key:
 
     def clear(self, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
         """Remove the value, or as much of it as a context covers."""
-        self._remove([fact for fact in self.all if covered(fact)])
+        gone = [fact for fact in self.all if covered(fact)]
+        if self._step.unseen and any(map(self._is_recent_command, gone)) and self.choose.maybe():
+            gone = [fact for fact in gone if not self._is_recent_command(fact)]  # An unseen value may have got it.
+        self._remove(gone)
         self.lifetime = None
         if self._step.conflicts == "lww" and self._step.unseen and not self.choose.maybe():
             self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
+
+    def _is_recent_command(self, fact: Fact) -> bool:
+        """Is it a lifetime that a command such as EXPIRE has set in this round?"""
+        is_change = fact.type == LIFETIME and fact.value.rank == COMMANDED and fact.value.origin != fact.write
+        return is_change and fact.write >= self._step.first_of_round
+
+    def rewrite(self, value: str, content_type: str) -> None:
+        """Replace the value of a key that exists, and keep its lifetime. A concurrent EXPIRE or PERSIST beats that."""
+        lifetime = self.lifetime
+        assert lifetime is not None
+        stays = [fact for fact in self.live if fact.value is lifetime and lifetime.own]
+        self._remove([fact for fact in self.all if fact not in stays])
+        self.add(STRING, "", value, content_type)
+        if not (stays and self._step.alone):
+            end = lifetime.end if lifetime.own else self._bucket_end()
+            self.add(LIFETIME, "", lifetime._replace(end=end, rank=KEPT))
+
+    def restore(self, facts: Iterable[Fact]) -> None:
+        """Undo the removal of expired facts."""
+        self._step.facts.update(facts)
 
     def _remove(self, facts: Iterable[Fact]) -> None:
         gone = set(facts)

@@ -4,6 +4,7 @@
   linearizability.
 - In an always-writable bucket, it sees the acknowledged operations whose quorums overlap with its own, and any of the
   others. Where operations do not overlap, this leaves one possibility.
+- While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 """
 
@@ -35,6 +36,7 @@ KEEP_LATEST: Final = "KEEP-LATEST"
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
+_LIFETIME_COMMANDS: Final = frozenset({"PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX"})
 
 
 @dataclass(slots=True)
@@ -57,6 +59,10 @@ class Operation:
     region: str = ""
     overlaps: bool = True
     """False if fallbacks may have replaced replicas."""
+    edits_in_one_step: bool = True
+    """False below feature level 3, where APPEND and KEEPTTL read and then write."""
+    one_coordinator: bool = False
+    """The cluster has one region, and has had no fault."""
     any_reply: bool = False
     """It is done, but the reply says nothing about this key."""
     watched: str = ""
@@ -71,6 +77,15 @@ class Operation:
     @property
     def decided(self) -> bool:
         return self.conflicts == ("none",)
+
+    @property
+    def keeps_lifetime(self) -> bool:
+        return self.commands[0][0] == "APPEND" or "KEEPTTL" in self.commands[0]
+
+    @property
+    def takes_turns(self) -> bool:
+        is_edit = self.keeps_lifetime and self.edits_in_one_step and self.known
+        return is_edit and self.one_coordinator and len(self.conflicts) == 1
 
     @property
     def reads_only(self) -> bool:
@@ -142,12 +157,14 @@ def _races_a_delete(put: Operation, history: Sequence[Operation]) -> bool:
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
     """In an always-writable bucket, other writes can come between the two steps of some commands.
 
-    KEEPTTL reads the lifetime, and then writes. An increment writes, and then replies with the sum of its replicas.
+    An increment writes, and then replies with the sum of its replicas. Below feature level 3, KEEPTTL reads the
+    lifetime, and then writes.
     """
     (name, key, *arguments), *more = operation.commands
     reply = operation.replies[0] if operation.replies else None
     has_sum = name in _SUMS and isinstance(reply, int | str)
-    if more or operation.decided or not (has_sum or "KEEPTTL" in arguments):
+    reads_first = "KEEPTTL" in arguments and not operation.edits_in_one_step
+    if more or operation.decided or not (has_sum or reads_first):
         return [operation]
     others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
     if all(must_see(one, operation) or must_see(operation, one) for one in others):
@@ -159,6 +176,21 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
     write = replace(operation, any_reply=True)
     member = arguments[:1] if name == "HINCRBY" else arguments[1:]
     return [write, replace(operation, commands=((_SUMS[name], key, *member),), replies=[str(reply)], follows=write)]
+
+
+def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
+    """Must the value that `operation` writes get the concurrent changes of the lifetime that it keeps?
+
+    Not if a concurrent write replaces the key, which may take such a change with it. And of two concurrent changes of a
+    string's lifetime, either may win.
+    """
+    if not (operation.keeps_lifetime and operation.edits_in_one_step) or "none" in operation.conflicts:
+        return False
+    writes = [one for one in history if one.round == operation.round and not one.reads_only]
+    changes = [one for one in writes if one.commands[0][0] in _LIFETIME_COMMANDS]
+    others = [one for one in writes if one not in changes and not one.keeps_lifetime and one.commands[0][0] != "INCRBY"]
+    pairs = [*combinations(changes, 2), *[(one, operation) for one in others]]
+    return all(one.overlaps and (must_see(one, other) or must_see(other, one)) for one, other in pairs)
 
 
 class _GivenUp(Exception):
@@ -180,6 +212,8 @@ class _Search:
         self._known = _mask(i for i in numbers if history[i].known)
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
         self._see_all = _mask(i for i in numbers if history[i].decided)
+        self._take_turns = _mask(i for i in numbers if history[i].takes_turns)
+        self._inherit = _mask(i for i in numbers if _inherits(history[i], history))
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
         self._began_before = [_mask(i for i in numbers if _may_see(history[i], one)) for one in history]
         self._with_fallbacks = {
@@ -312,6 +346,7 @@ class _Search:
         """What an operation may have seen, the most first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
+        required |= self._take_turns if operation.takes_turns else 0
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
@@ -346,6 +381,7 @@ class _Search:
             ttls_ms=operation.ttls_ms,
             alone=alone,
             unfinished=not operation.known,
+            inherits=bool(self._inherit >> number & 1),
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.core import register_values, store
-from quorate.core.causality import cell_events
+from quorate.core import kept_lifetimes, register_values, store
+from quorate.core.causality import cell_events, dotted_version_vectors
 from quorate.core.keyspace import storage_key
 from quorate.core.ring import metadata, regions
 from quorate.core.ring.succession import with_buckets
@@ -48,7 +48,22 @@ def expiry_is_not_decided(patches: Patches) -> None:
 
 @_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
 def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
-    patches.replace(store, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
+    for module in (store, kept_lifetimes):
+        patches.replace(module, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
+
+
+@_of_model(
+    "A merge drops a change of a lifetime with the value that APPEND or KEEPTTL has replaced.",
+    *("string", "lww", "expire", "race", "regions", "fault"),
+    faults=("region cut",),
+)
+def an_append_undoes_an_expire(patches: Patches) -> None:
+    patches.replace(dotted_version_vectors, "with_latest_lifetimes", lambda siblings, left, right: siblings)
+
+
+@_of_model("APPEND reads and writes at the client's node, not at the key's coordinator.", "string", "lww", "race")
+def appends_do_not_take_turns(patches: Patches) -> None:
+    patches.replace(Session, "coordinates_edits", lambda self, key: False)
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")

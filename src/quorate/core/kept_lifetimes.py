@@ -1,0 +1,57 @@
+"""What a write that keeps the key's lifetime takes over from the record (`core.causality.origins`)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from quorate.core.causality.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.origins import Origin, next_change, origin_of, versions_in
+from quorate.core.cells import has_names
+from quorate.core.generations import Generation, generation_of
+from quorate.core.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
+
+
+class KeptLifetime(NamedTuple):
+    origin: Origin = ()
+    """Empty: the value is a new one, and its own origin."""
+    changes: int = 0
+    expiry_ms: int = -1
+    """As `own_expiry_ms` gives it."""
+
+    def changed(self, now_ms: int) -> KeptLifetime:
+        return self._replace(changes=next_change(self.origin, self.changes, now_ms))
+
+    def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
+        """Of a new value that has this expiry."""
+        if not self.origin:
+            return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
+        kind = self.changes * LIFETIME_CHANGED + (0 if own else BY_BUCKET)
+        return kind + BLIND if blind and kind else kind  # `as_blind` would count a change.
+
+
+def lifetime_to_keep(record: Record, now_ms: int) -> KeptLifetime:
+    """The lifetime that a reader of `record` sees. An expired key keeps its origin: it may be prolonged elsewhere."""
+    found = generation_of(record, now_ms)
+    expiry_ms = found.expiry_ms if found.lives and found.own else -1
+    if found.siblings and not (found.since or found.cells or found.expiry_ms):
+        expiry_ms = own_expiry_ms(found.siblings[-1].kind, found.siblings[-1].expiry_ms)
+    origin = _origin_in(record, found)
+    changes = max([one.changes for one in versions_in(record) if one.origin == origin], default=0)
+    return KeptLifetime(origin, changes, expiry_ms)
+
+
+def _origin_in(record: Record, found: Generation) -> Origin:
+    if found.lives:
+        return origin_of(found.siblings[-1]) if found.siblings else (0, found.since)
+    if strings := [one for one in record.siblings if one.kind != TOMBSTONE and one.time >= found.previous]:
+        return origin_of(max(strings, key=lambda one: one.time))
+    return (0, found.previous) if has_names(record.cells) else ()
+
+
+def may_live_elsewhere(record: Record, now_ms: int, apart_since_ms: int) -> list[Sibling]:
+    """The expired strings that a replica which is out of touch since `apart_since_ms` may have prolonged."""
+    if not apart_since_ms or has_names(record.cells):
+        return []
+    values = [one for one in record.siblings if one.kind != TOMBSTONE and one.time >> LOGICAL_BITS <= apart_since_ms]
+    return [one for one in values if 0 < one.expiry_ms <= now_ms]
