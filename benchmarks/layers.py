@@ -28,7 +28,8 @@ LOOP = "event loop, interpreter, the rest"
 LAYERS: dict[str, str] = {
     "RESP: parse, options, contexts, reply": r"resp___|parser___|options___|kv___|replies___|slots___|strings___|"
     r"causality___context",
-    "coordinator: plan, causality, tally": r"coordinator___|put_operation|get_operation|put_plan|evidence|_tally___|"
+    "coordinator: plan, causality, tally": r"coordinator___|put_operation|get_operation|put_plan|_batches___|"
+    r"batch___|outcomes___|evidence|_tally___|"
     r"dotted_version|version_vectors|actor___|hybrid_logical|node___view|keyspace|requests___|node___context|measures",
     "records: cache, envelope, trees, commit": r"records___|record_cache|envelope|merkle|commit_queue|record___|"
     r"storage___trees",

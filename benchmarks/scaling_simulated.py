@@ -23,7 +23,7 @@ from statistics import median
 from scaling_figures import Simulated, keys_for_noise, noise_of_keys, noise_of_reader, noise_of_turns, spread
 from tests.unit.small_cluster import SmallCluster
 
-from quorate.core.messages import HintedRead, HintedWrite, Message, Read, Write
+from quorate.core.messages import HintedRead, HintedWrite, Message, Read, ReadBatch, Write, WriteBatch
 from quorate.core.store import GetRequest, GetResult, PutRequest, PutResult
 
 BUCKET = b"b"
@@ -58,6 +58,8 @@ class CountedCluster(SmallCluster):
         self.sent.pop()  # A transcript of all messages would be most of the memory.
         if isinstance(message, WORK):
             self.replica_work[target] += 1
+        elif isinstance(message, ReadBatch | WriteBatch):
+            self.replica_work[target] += len(message.reads if isinstance(message, ReadBatch) else message.writes)
 
     def coordinator(self, key: bytes) -> int:
         """The replica whose turn it is."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from quorate.core.membership.ring_ledger import LedgerState
 from quorate.core.ports import Space
@@ -19,9 +20,11 @@ BUCKET = b"carts"
 class Story:
     """A simulation without clients or faults of its own, and the verbs to tell one."""
 
-    def __init__(self, seed: int = 1, **options: object) -> None:
+    def __init__(self, seed: int = 1, batches: bool = False, **options: object) -> None:
+        """`batches`: even single requests go in batches."""
         self.simulation = Simulation(seed, SimOptions(**options))  # type: ignore[arg-type]
         self.cluster = self.simulation.cluster
+        self.cluster.options = msgspec.structs.replace(self.cluster.options, batch_requests_min=1 if batches else 2)
         for number in self.cluster.machines:
             self.cluster.start(number)
         self.until_connected()
@@ -326,11 +329,11 @@ def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() ->
     assert len(answers) == 1 and isinstance(answers[0], Failure) and answers[0].kind == "unavailable"
 
 
-def dots_reused_when_killed_in_the_midst_of_a_put() -> list[str]:
+def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list[str]:
     """Kill a coordinator before each of the callbacks of a put, and let it write again before it hears of anybody."""
     found = []
     for callbacks in range(1, 10):
-        story = Story(nodes=3, durability="os")
+        story = Story(batches=batches, nodes=3, durability="os")
         story.put(1, b"k", b"before")
         story.passes(100)
         process = story.cluster.machines[1].process
@@ -348,9 +351,10 @@ def dots_reused_when_killed_in_the_midst_of_a_put() -> list[str]:
     return found
 
 
-def test_a_coordinator_killed_in_the_midst_of_a_put_reuses_no_dot() -> None:
+@pytest.mark.parametrize("batches", [False, True])
+def test_a_coordinator_killed_in_the_midst_of_a_put_reuses_no_dot(batches: bool) -> None:
     """What has left for others must be on the own disk (test_mutants turns this red)."""
-    assert dots_reused_when_killed_in_the_midst_of_a_put() == []
+    assert dots_reused_when_killed_in_the_midst_of_a_put(batches) == []
 
 
 def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:

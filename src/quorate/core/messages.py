@@ -29,6 +29,7 @@ from quorate.core.limits import (
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
     HOLDS_ENTRIES_MAX,
+    KIB,
     LIST_PAGE_KEYS_MAX,
     MEMBERS_MAX,
     MIB,
@@ -93,6 +94,10 @@ SCAN_KEYS_MAX: Final = 10_000
 """Keys that one scan may ask for."""
 SCAN_PARTITIONS_MAX: Final = 64
 """Partitions that one scan may name."""
+BATCH_REQUESTS_MAX: Final = 64
+"""In one `ReadBatch` or `WriteBatch`."""
+BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
+"""A request with a larger record goes alone."""
 NO_PREVIOUS: Final = -1
 """No digest: 0 stands for an absent record."""
 REPORT_BYTES_MAX: Final = 16 * MIB
@@ -201,6 +206,37 @@ class ReadReply(_Reply, frozen=True, tag=4):
 
     digest: Hash = 0
     body: Body = b""
+
+
+class ReadBatch(_Request, frozen=True, tag=190):
+    """Confirm these digests. Stands for one `Read` each, with the ids that follow `id`. From feature level 3."""
+
+    reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
+
+
+class WriteBatch(_Message, frozen=True, tag=191):
+    """Stands for one `Write` for each of `writes`, with the ids that follow `id`. From feature level 3."""
+
+    id: Count
+    ring_version: Count
+    writes: Annotated[
+        list[tuple[WaitMs, StorageKey, Body, Small, Annotated[int, Meta(ge=NO_PREVIOUS)]]],
+        Meta(max_length=BATCH_REQUESTS_MAX),
+    ]
+    """(remaining_ms, key, body, flags, previous_digest)"""
+
+
+class _BatchReply(_Reply, frozen=True):
+    apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
+    """The places of the requests that are answered singly. `status` is that of all others."""
+
+
+class ReadBatchReply(_BatchReply, frozen=True, tag=192):
+    """OK: the replica's records have the same digests."""
+
+
+class WriteBatchReply(_BatchReply, frozen=True, tag=193):
+    """OK: the records are stored."""
 
 
 class ForwardGet(_Request, frozen=True, tag=5):
@@ -770,6 +806,10 @@ Message = (
     | Contested
     | Read
     | ReadReply
+    | ReadBatch
+    | ReadBatchReply
+    | WriteBatch
+    | WriteBatchReply
     | ForwardGet
     | ForwardPut
     | ForwardReply

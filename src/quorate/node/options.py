@@ -16,6 +16,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     clients_held_bytes_max: int = limits.CLIENTS_HELD_BYTES_MAX
     whole_record_bytes_max: int = 512
     """Of a larger record, replicas get only what has changed."""
+    batch_requests_min: int = 2
+    """Gets or puts go in batches if a turn of the loop has at least so many."""
     page_fanout: int = limits.PAGE_FANOUT
     """The average number of rows in a page of a large collection; 0: collections are not paged."""
     record_cache_bytes: int = 64 * limits.MIB

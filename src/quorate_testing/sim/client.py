@@ -40,6 +40,7 @@ COLD_SHARE = 0.2
 HASTE_SHARE: Final = 0.15
 """Of acknowledged puts: the client puts the same key again in a moment, without a context, and through any node."""
 HASTE_MAX_MS: Final = 0.5
+BURST_INTERVAL_US: Final = 100_000
 LIST_SHARE = 0.01
 TTL_MAX_MS = 6_000
 
@@ -71,7 +72,11 @@ class Client:
             delay_ms = self.rng.uniform(0.0, HASTE_MAX_MS)
         else:
             delay_ms = self._think_min_ms + self.rng.exponential(self._think_mean_ms)
-        self._workload.cluster.loop.after_ms(delay_ms, self._act)
+        loop = self._workload.cluster.loop
+        time_us = loop.now_us + int(delay_ms * 1000)
+        if self._workload.bursts and self._in_haste is None:
+            time_us = max(loop.now_us // BURST_INTERVAL_US + 1, round(time_us / BURST_INTERVAL_US)) * BURST_INTERVAL_US
+        loop.at(time_us, self._act)
 
     def _act(self) -> None:
         workload = self._workload
@@ -255,4 +260,7 @@ class Client:
         machines = self._workload.cluster.machines
         numbers = self._workload.nodes_of(self.number)
         ready = [number for number in numbers if machines[number].ready]
+        burst, since_us = divmod(self._workload.cluster.loop.now_us, BURST_INTERVAL_US)
+        if self._workload.bursts and ready and not since_us:
+            return ready[burst % len(ready)]
         return self.rng.choice(ready) if ready and self.rng.chance(0.9) else self.rng.choice(numbers)

@@ -23,6 +23,8 @@ EXPECTED: dict[str, tuple[str, ...]] = {
     "a hint goes home": ("hints_delivered",),
     "a hint goes to the other replicas": ("hints_redirected",),
     "a fallback replaces a replica": ("writes_to_fallbacks",),
+    "requests go in batches": ("requests_batched",),
+    "a request leaves its batch": ("requests_separated",),
     "a read is hedged": ("reads_hedged",),
     "a read goes around a silent replica": ("reads_around_silence",),
     "a read repairs a replica": ("read_repairs",),

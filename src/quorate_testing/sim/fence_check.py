@@ -9,7 +9,7 @@ judged by check W, which looks at the disks.) A process that stands still has as
 from __future__ import annotations
 
 from quorate.core.errors import StorageError
-from quorate.core.messages import Message, Status, WriteReply
+from quorate.core.messages import Message, Status, WriteBatchReply, WriteReply
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.history import Violation
 
@@ -57,7 +57,7 @@ class FenceCheck:
         self._cluster.loop.at(since_us + FENCED_WITHIN_MS * 1000, look)
 
     def _on_sent(self, member: int, message: Message) -> None:
-        if not isinstance(message, WriteReply) or message.status != Status.OK:
+        if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:
             return
         machine = self._cluster.machines[member]
         if machine.broken:

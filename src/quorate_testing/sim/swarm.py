@@ -33,6 +33,8 @@ MEMBERS_ON_SHARED_HOSTS_MIN = 5
 NODES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
 CELLS_SHARE = 0.2
 """Of the seeds that have clients which count and change sets, if the options do not ask for them."""
+BURSTS_SHARE = 0.3
+"""Of the seeds in which requests come in bursts, and even a single one makes a batch."""
 REGIONS_SHARE = 0.2
 """Of the seeds whose members are in several regions."""
 REGION_NODES: tuple[int, ...] = (1, 2, 3, 3, 3)
@@ -92,7 +94,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     """The configuration of the seed that `streams` belong to."""
     rng = streams.stream("options")
     durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
-    options_of_nodes = _options_of_nodes(rng)
+    options_of_nodes = _options_of_nodes(rng, _has_bursts(streams, options))
     next_day = rng.chance(0.3)
     calm_ms = CALM_MS if rng.chance(0.5) else 0
     strict: tuple[bytes, ...] = (rng.choice((BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS)),)
@@ -160,8 +162,16 @@ def _layout(rng: SeededRng, nodes: int) -> Layout:
     return Layout(rng.choice(PARTITIONS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
 
 
-def _options_of_nodes(rng: SeededRng) -> NodeOptions:
+def _has_bursts(streams: Streams, options: SimOptions) -> bool:
+    """A planted bug is either in batches or in single requests, and its hunt runs the code that has it."""
+    if options.mutant:
+        return "batch" in options.mutant
+    return streams.stream("options", "batches").chance(BURSTS_SHARE)
+
+
+def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
     return NodeOptions(
+        batch_requests_min=1 if bursts else 2,
         grace_ms=rng.choice(GRACES_MS),
         whole_record_bytes_max=rng.choice(WHOLE_RECORDS_BYTES),
         record_cache_bytes=rng.choice(CACHES_BYTES),

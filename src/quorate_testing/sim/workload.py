@@ -125,6 +125,8 @@ class Workload:
         `keepers`: clients that change lifetimes. `changing`: buckets whose r and w change, so that all requests take
         what the bucket says. `every_region`: buckets with w=each."""
         self.cluster = cluster
+        self.bursts = cluster.options.batch_requests_min == 1
+        """Clients act at the same moments, and mostly ask the same node."""
         self.buckets = (*BUCKETS, BUCKET_CHANGING) if changing else BUCKETS
         self.changing = changing
         self.strict_buckets = strict_buckets
@@ -311,7 +313,7 @@ class Workload:
             else:
                 store.put(request, reply)
 
-        process.at_true_time(loop.now_us + 50 + client.rng.below(200), deliver)
+        process.at_true_time(loop.now_us + 50 + (0 if self.bursts else client.rng.below(200)), deliver)
         patience_ms = request.timeout_ms + PATIENCE_MS
         attempt.patience = loop.after_ms(patience_ms, lambda: self._given_up(client, node, attempt))
 

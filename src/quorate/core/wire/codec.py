@@ -33,11 +33,15 @@ from quorate.core.messages import (
     PartialWrite,
     Published,
     Read,
+    ReadBatch,
+    ReadBatchReply,
     ReadReply,
     RegisterAccept,
     RegisterAsk,
     RegisterReply,
     Write,
+    WriteBatch,
+    WriteBatchReply,
     WriteBlock,
     WriteReply,
 )
@@ -58,8 +62,8 @@ _PAIR_BYTES: Final = 12
 LARGE_BODY_BYTES: Final = 256 * KIB
 """The messages of a body from this size on are decoded one after the other."""
 _HAS_BODY: Final[dict[type, bool]] = {
-    **dict.fromkeys([Read, RegisterAsk, WriteReply], False),
     **dict.fromkeys([FarWrite, HintedWrite, ReadReply, RegisterAccept, RegisterReply, Write, WriteBlock], True),
+    **dict.fromkeys([Read, ReadBatchReply, RegisterAsk, WriteBatchReply, WriteReply], False),
 }
 """The frequent messages. Apart from a `body`, each fits into `LIGHT_BYTES`."""
 
@@ -103,6 +107,10 @@ def weigh(message: Message) -> int:
     if has_body is not None:
         known: Any = message
         return LIGHT_BYTES + len(known.body) if has_body else LIGHT_BYTES
+    if type(message) is ReadBatch:
+        return LIGHT_BYTES * (1 + len(message.reads))
+    if type(message) is WriteBatch:
+        return LIGHT_BYTES + sum([LIGHT_BYTES + len(write[2]) for write in message.writes])
     if type(message) is PartialWrite:
         return LIGHT_BYTES + _weigh_edits(message.edits)
     if type(message) is ForwardPut:

@@ -108,6 +108,23 @@ class RequestTable:
         self.remind(number, remind_ms)
         return number
 
+    def open_batch(self, batch: Operation, count: int, remind_ms: float) -> int:
+        """As `open`, and give `batch` the next `count` numbers as well, with the same reminder."""
+        number = self.open(batch, remind_ms)
+        slot = self._slot(remind_ms)
+        for _ in range(count):
+            self._next_id = following = self._next_id + 1
+            self.pending[following] = batch
+            slot.append(following)
+        return number
+
+    def operations(self, numbers: list[int]) -> Iterator[Operation]:
+        """Those of `numbers` that are open. Each is looked up only when it is needed, so the table may change."""
+        for number in numbers:
+            operation = self.pending.get(number)
+            if operation is not None:
+                yield operation
+
     def next_turn(self) -> int:
         """A number that goes round: what spreads reads over replicas.
 
@@ -118,6 +135,9 @@ class RequestTable:
 
     def remind(self, number: int, delay_ms: float) -> None:
         """Call `on_time` of operation `number` after `delay_ms`, if it is still open."""
+        self._slot(delay_ms).append(number)
+
+    def _slot(self, delay_ms: float) -> list[int]:
         if not self._running:
             self._running = True
             self._started_ms = self._clock.monotonic_ms()
@@ -126,16 +146,15 @@ class RequestTable:
         due = self._tick + math.ceil(delay_ms / TICK_MS) + 1
         slot = self._wheel.get(due)
         if slot is None:
-            self._wheel[due] = [number]
-        else:
-            slot.append(number)
+            slot = self._wheel[due] = []
+        return slot
 
     def close(self, number: int) -> None:
         self.pending.pop(number, None)
 
     def on_disconnected(self, member: int) -> None:
         failure: Exception | None = None
-        for operation in list(self.pending.values()):
+        for operation in self.operations(list(self.pending)):
             try:
                 operation.on_disconnected(member)
             except Exception as error:

@@ -38,5 +38,5 @@ def check_silence(peers: Peers, ports: Ports, now_ms: float, late_ms: float) -> 
     quiet_ms = {member: now_ms - max(when_ms, heard_ms(member)) for member, when_ms in asked_ms.items()}
     for member in peers.detector.judge_silence(quiet_ms, now_ms):
         ports.count("peers_silent")
-        for operation in list(peers.requests.pending.values()):
+        for operation in peers.requests.operations(list(peers.requests.pending)):
             operation.on_silent(member)

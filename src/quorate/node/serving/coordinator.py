@@ -43,16 +43,19 @@ from quorate.node.registers.lifetimes import RegisterLifetime
 from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeat_reads, repeats
+from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.claims import Claims, is_claim, may_wait
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
+from quorate.node.serving.get_batches import GetBatches
 from quorate.node.serving.get_operation import GetOperation, GetReply
 from quorate.node.serving.key_queues import KeyQueues, WaitingRequest
 from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeReply
 from quorate.node.serving.live_buckets import RETIRED, LiveBuckets
 from quorate.node.serving.paged_puts import PagedPuts
+from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
@@ -172,6 +175,8 @@ class Coordinator:
         self.write_holds = WriteHolds(ports.clock)
         self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
+        self._get_batches, self._put_batches = GetBatches(self), PutBatches(self)
+        peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
         self.claims = Claims(self)
         self.live_buckets = LiveBuckets(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -201,6 +206,8 @@ class Coordinator:
             key = storage_key(partition, name, own_key)
             if bucket.serialised and (placement.sides or key in self.queues.waiting):
                 self.settle(key, timeout_ms, bool(remaining_ms), reply)
+                return
+            if self._get_batches.take(bucket, placement, key, r, timeout_ms, reply):
                 return
             get = GetOperation(self, bucket, placement, key, r, timeout_ms)
             get.forwarded = remaining_ms > 0
@@ -463,18 +470,25 @@ class Coordinator:
         except (CallerError, Overloaded, StorageError) as error:
             reply(self.load.put_failed(_nothing_done(error)))
             return
-        home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
-        own_home = home or self.ports.number
-        operation = PutOperation(
-            self, bucket, placement, plan, key, body, previous_digest, result, w, timeout_ms, strict, reply, own_home
-        )
+        put = BatchedPut(bucket, placement, plan, key, body, result, timeout_ms, strict, reply)
+        put.previous_digest = previous_digest
         if replaces_all:
-            operation.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
-            operation.uncertain_copies = int(self.filling.may_lack_writes(key))
-            operation.witnesses = witnesses
-        operation.cell_coordinator = self.cell_coordinator(placement) if _holds_cells(found[0]) else 0
-        if request.operation and not home:
+            put.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
+        if request.operation and placement.coordinates:
             self.storage.records.recent.note(key, request.operation, request.value, request.delete)
+        self._start_put(put, w, marker, found, witnesses if replaces_all else None)
+
+    def _start_put(self, put: BatchedPut, w: int, marker: int, found: Previous, witnesses: Witnesses | None) -> None:
+        """Store and send the new record: in a batch, or with an operation of its own."""
+        uncertain = bool(put.flags & FLAG_REPLACES_ALL) and self.filling.may_lack_writes(put.key)
+        replaces_cells = _holds_cells(found[0])
+        if witnesses is None and not uncertain and not replaces_cells and self._put_batches.takes(put):
+            self._put_batches.add(put, w, marker, found[2])
+            return
+        home = 0 if put.placement.coordinates else put.plan.homes_without_fallback.pop(0)
+        operation = put.operation(self, w, home or self.ports.number, None)
+        operation.uncertain_copies, operation.witnesses = int(uncertain), witnesses
+        operation.cell_coordinator = self.cell_coordinator(put.placement) if replaces_cells else 0
         self.store_and_send(operation, home, marker, found[2])
 
     def cell_coordinator(self, placement: Placement) -> int:

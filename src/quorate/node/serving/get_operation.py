@@ -63,6 +63,19 @@ def _ignore(argument: object, durable: bool) -> None:
     pass
 
 
+def result_of(record: Record | None, key: bytes, now_ms: int) -> GetResult:
+    """What a client sees of the record under the storage key `key`."""
+    if record is None or record.cells:
+        return got(record, key_hash(key), now_ms)
+    return GetResult(context_of(record, key_hash(key)), live_siblings(record, now_ms))  # As `got`, but compiled.
+
+
+def outcome_of(result: GetResult) -> str:
+    """Its name in `Measures.gets`."""
+    count = len(result.siblings)
+    return "ok" if count == 1 or result.collection is not None else "siblings" if count else "not_found"
+
+
 class GetOperation(GetTally):
     """A get in flight. Its tally is the pure base class; this adds the sending and the answering."""
 
@@ -87,7 +100,14 @@ class GetOperation(GetTally):
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadReply,)
 
     def __init__(
-        self, coordinator: Coordinator, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int
+        self,
+        coordinator: Coordinator,
+        bucket: BucketView,
+        placement: Placement,
+        key: bytes,
+        r: int,
+        timeout_ms: int,
+        outcomes: RequestOutcomes | None = None,
     ) -> None:
         self.placement = placement
         self.coordinator = coordinator
@@ -96,7 +116,7 @@ class GetOperation(GetTally):
         self.bucket = bucket
         self.key = key
         self.timeout_ms = timeout_ms
-        self.outcomes = RequestOutcomes(coordinator, read=True)
+        self.outcomes = RequestOutcomes(coordinator, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
         self.fetching: list[int] = []
@@ -153,6 +173,16 @@ class GetOperation(GetTally):
             self._act(ASK_ANOTHER)
         for member in awaited:
             self._ask(member, False)
+
+    def take_over(self, number: int, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
+        """In place of `start`, for a get whose batch has read `body` here and has asked `member` (`batch`)."""
+        self.id, self.version, self.reply = number, version, reply
+        me = self.coordinator.ports.number
+        self.unasked = [other for other in self.awaited + self.unasked if other not in (me, member)]
+        self.awaited = [me, member]
+        self.on_answer(me, digest, body)
+        self.coordinator.load.in_flight += 1
+        self.coordinator.peers.requests.pending[number] = self
 
     def _read_here(self) -> int:
         """Take this node's own record for an answer, or what it keeps for the homes if it is a fallback."""
@@ -381,11 +411,7 @@ class GetOperation(GetTally):
             return DONE
         if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
             record = resolve_last_write_wins(record)
-        now_ms = self.coordinator.ports.clock.wall_ms()
-        if record is None or record.cells:
-            result = got(record, key_hash(self.key), now_ms)
-        else:  # As `got` does, which is not compiled.
-            result = GetResult(context_of(record, key_hash(self.key)), live_siblings(record, now_ms))
+        result = result_of(record, self.key, self.coordinator.ports.clock.wall_ms())
         siblings, collection = result.siblings, result.collection
         if (
             not siblings
@@ -400,9 +426,7 @@ class GetOperation(GetTally):
             return self.hear_more()
         self.answered = True
         self._note_latency()
-        self.coordinator.load.measures.gets[
-            "ok" if len(siblings) == 1 or collection is not None else "siblings" if siblings else "not_found"
-        ] += 1
+        self.coordinator.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
         behind = self.behind(self.digest)
         if behind:

@@ -113,11 +113,11 @@ class PutOperation(PutTally):
         strict: bool,
         reply: PutReply,
         own_home: int,
+        outcomes: RequestOutcomes | None = None,
     ) -> None:
         """`own_home`: the home that this node's own copy is for; 0: it has none that counts."""
         super().__init__(w, coordinator.ports.number, plan.targets)
-        self.coordinator = coordinator
-        self.bucket, self.flags = bucket, bucket.flags
+        self.coordinator, self.bucket, self.flags = coordinator, bucket, bucket.flags
         self.placement, self.plan = placement, plan
         self.hinted, self.own_home, self.strict = plan.hinted.copy(), own_home, strict
         self.joint = self._two_sides() if placement.sides else None
@@ -142,13 +142,26 @@ class PutOperation(PutTally):
         self.again: PutOperation | None = None  # What it was begun again as, while its commit was under way.
         self.key, self.body, self.previous_digest, self.result = key, body, previous_digest, result
         self.timeout_ms, self.reply = timeout_ms, reply
-        self.outcomes = RequestOutcomes(coordinator, read=False)
+        self.outcomes = RequestOutcomes(coordinator, read=False) if outcomes is None else outcomes
         coordinator.load.in_flight += 1
         coordinator.load.in_flight_bytes += len(body)
         # A large record takes its time, and so does a long way, without anybody being slow.
         patience_ms = coordinator.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
         patience_ms += coordinator.peers.patience_ms(plan.targets)
         self.id = coordinator.peers.requests.open(self, min(patience_ms, timeout_ms))
+
+    def take_over(self, number: int, version: int, acknowledged: list[int]) -> None:
+        """Go on where the put's batch is (`batch`). If its quorum is complete, the client has been answered."""
+        table = self.coordinator.peers.requests
+        table.close(self.id)
+        self.id, self.version = number, version
+        table.pending[number] = self
+        if acknowledged:
+            self.sent = self.committed = True
+        for member in acknowledged:
+            self.on_acknowledged(member)
+        if self.decided:
+            self.coordinator.load.in_flight -= 1
 
     def _two_sides(self) -> JointPutTally:
         bucket, sides = self.bucket, self.placement.sides

@@ -21,15 +21,23 @@ class RequestOutcomes:
 
     __slots__ = ("_asked_late_ms", "_asked_ms", "_coordinator", "_read", "_reported", "started_ms", "weight")
 
-    def __init__(self, coordinator: Coordinator, read: bool) -> None:
+    def __init__(self, coordinator: Coordinator, read: bool, weight: int = -1) -> None:
+        """`weight`: if it is given, the request is not counted again."""
         self._coordinator = coordinator
         self._read = read
-        self.weight = coordinator.load.observation_weight(read)
+        self.weight = coordinator.load.observation_weight(read) if weight < 0 else weight
         """How many requests this one stands for; 0: it is not observed."""
         self.started_ms = coordinator.ports.clock.monotonic_ms()
         self._asked_ms = self.started_ms
         self._asked_late_ms: dict[int, float] | None = None
         self._reported: list[int] | None = None
+
+    def split_off(self, weight: int) -> RequestOutcomes:
+        """The outcomes of a request that leaves this batch."""
+        self.weight -= weight
+        own = RequestOutcomes(self._coordinator, self._read, weight)
+        own.started_ms = own._asked_ms = self.started_ms
+        return own
 
     def ask_all_again(self) -> None:
         """All members are asked something else now. What they have not answered before counts no more."""

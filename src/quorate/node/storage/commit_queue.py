@@ -52,6 +52,7 @@ class CommitQueue:
         "_waiters",
         "derive",
         "failed",
+        "number",
     )
 
     def __init__(self, engine: Engine, scheduler: Scheduler, on_failure: Callable[[StorageError], None]) -> None:
@@ -70,6 +71,8 @@ class CommitQueue:
         self._unsynced = 0
         self._scheduled = False
         self.failed = False
+        self.number = 0
+        """Of the batch that takes writes now."""
         self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
         """Gives the index rows that change with a batch's data keys. None if no bucket has an index."""
 
@@ -91,6 +94,15 @@ class CommitQueue:
         """Queue a write of one data key, or with None its removal; `callback(argument, durable)` follows."""
         self._queued[key] = stored
         self.wait(synced, callback, argument)
+
+    def queue(self, key: bytes, stored: bytes) -> None:
+        """As `put`, where one `wait` follows for many writes."""
+        self._queued[key] = stored
+        self._schedule()
+
+    def holds(self, key: bytes) -> bool:
+        """True if a write of this data key is queued."""
+        return key in self._queued
 
     def write_if_queued(self, key: bytes) -> None:
         """Write the batch now if it holds this data key, because somebody else is about to see what is under it.
@@ -136,6 +148,9 @@ class CommitQueue:
     def wait(self, synced: bool, callback: Callable[[Any, bool], None], argument: Any) -> None:
         """Be told when everything queued so far is durable: for a write that turned out to be there already."""
         (self._synced_waiters if synced else self._waiters).append((callback, argument))
+        self._schedule()
+
+    def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
             self._scheduler.call_soon(self.flush)
@@ -147,6 +162,7 @@ class CommitQueue:
     def flush(self) -> None:
         """Write the batch now. Called once a turn, and before anything scans the engine."""
         self._scheduled = False
+        self.number += 1
         waiters, self._waiters = self._waiters, []
         synced_waiters, self._synced_waiters = self._synced_waiters, []
         if self._queued or self._hints or self._meta or (self.failed and (waiters or synced_waiters)):

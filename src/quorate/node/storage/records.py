@@ -22,7 +22,7 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.envelope import digest_of, pack, unpack
-from quorate.core.errors import DamagedRecord
+from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
@@ -170,10 +170,33 @@ class RecordStore:
         `replaced`: the digest of what `read` or `previous` has just found under `key`; `ABSENT_DIGEST` or `NO_PREVIOUS`
         if that was nothing or damaged.
         """
+        self.queue(key, body, marker, replaced)
+        self._commits.wait(synced, callback, argument)
+
+    def queue(self, key: bytes, body: bytes, marker: int, replaced: int) -> None:
+        """As `write`, where one `CommitQueue.wait` follows for many records."""
         digest = digest_of(key, body)
         self._trees.update(key, digest ^ replaced if replaced != NO_PREVIOUS else digest)
         self._cache.put(key, (digest, marker, body))
-        self._commits.put(key, pack(digest, marker, body), synced, callback, argument)
+        self._commits.queue(key, pack(digest, marker, body))
+
+    def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
+        """Queue a peer's record if it has no cells and directly follows the local one. False: it needs `merge`.
+
+        Raises `PeerError`.
+        """
+        try:
+            stored = self.read(key)
+        except StorageError:
+            return False
+        if previous_digest != (ABSENT_DIGEST if stored is None else stored[0]):
+            return False
+        theirs = record_of_peer(body)
+        if theirs.cells:
+            return False
+        self.recent.note_siblings(key, theirs)
+        self.queue(key, body, 0 if stored is None else stored[1], previous_digest)
+        return True
 
     def merge(
         self,

@@ -50,6 +50,11 @@ def reply_before_the_commit(patches: Patches) -> None:
     genuine = patches.replace(RecordStore, "write", write)
 
 
+@mutant("Replicas acknowledge batches of writes that they have not stored.", ("W", "D"))
+def a_batch_of_writes_is_confirmed_unstored(patches: Patches) -> None:
+    patches.replace(RecordStore, "take_next", lambda self, key, body, previous_digest: True)
+
+
 @mutant("Replicas acknowledge writes that they have not stored.", ("W", "D"))
 def replicas_acknowledge_and_store_nothing(patches: Patches) -> None:
     def merge(self: Any, key: Any, body: Any, lww: Any, synced: Any, callback: Any, argument: Any, *rest: Any) -> None:

@@ -12,6 +12,7 @@ from quorate.core.quorum.get_tally import GetTally
 from quorate.node.healing import filling, sweep
 from quorate.node.healing.filling import Filling
 from quorate.node.serving import get_operation, replica
+from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.storage import records
 from quorate.node.storage.records import RecordStore
@@ -69,6 +70,11 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
         return genuine(self)
 
     genuine = patches.replace(GetTally, "_verdict", verdict)
+
+
+@mutant("A replica confirms every digest in a batch of reads.", ("R", "Q"))
+def a_batch_of_reads_is_confirmed_unseen(patches: Patches) -> None:
+    patches.replace(BatchReplica, "_holds", lambda self, key, digest: True)
 
 
 @mutant("Reads return expired values.", ("Z",))
