@@ -20,13 +20,22 @@ than RocksDB's block cache, which loads many records with each read.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import astuple
+
+from quorate.node.storage.cached_record import CachedRecord
 
 Stored = tuple[int, int, bytes]
 """(digest, local marker, body)"""
 
 ENTRY_OVERHEAD_BYTES: Final = 300
 """What Python takes for an entry beside the key's and the body's bytes."""
+
+_entry: Final[Callable[[int, int, bytes], CachedRecord]] = CachedRecord
+_fields_of: Final[Callable[[CachedRecord], Any]] = astuple
+"""Names that compiled code need not look up each time."""
 
 
 class RecordCache:
@@ -37,16 +46,18 @@ class RecordCache:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._young: dict[bytes, Stored] = {}
-        self._old: dict[bytes, Stored] = {}
+        self._young: dict[bytes, CachedRecord] = {}
+        self._old: dict[bytes, CachedRecord] = {}
 
     def get(self, key: bytes) -> Stored | None:
         found = self._young.get(key)
         if found is None:
             found = self._old.pop(key, None)
-            if found is not None:
-                self._young[key] = found
-        return found
+            if found is None:
+                return None
+            self._young[key] = found
+        stored: Stored | None = _fields_of(found)
+        return stored
 
     def put(self, key: bytes, stored: Stored) -> None:
         """Remember `stored`; a record larger than a sixteenth of the bound is not worth the others' places."""
@@ -59,8 +70,8 @@ class RecordCache:
         before = young.get(key)
         if before is None:
             before = self._old.pop(key, None)
-        young[key] = stored
-        self._bytes += size_bytes if before is None else body_bytes - len(before[2])
+        young[key] = _entry(stored[0], stored[1], stored[2])
+        self._bytes += size_bytes if before is None else body_bytes - len(before.body)
         while self._bytes > self._bytes_max:
             self._drop_one()
 
@@ -69,7 +80,7 @@ class RecordCache:
         if before is None:
             before = self._old.pop(key, None)
         if before is not None:
-            self._bytes -= len(before[2]) + len(key) + ENTRY_OVERHEAD_BYTES
+            self._bytes -= len(before.body) + len(key) + ENTRY_OVERHEAD_BYTES
 
     def clear(self) -> None:
         self._young = {}
@@ -80,4 +91,4 @@ class RecordCache:
         if not self._old:
             self._old, self._young = self._young, self._old
         key, before = self._old.popitem()
-        self._bytes -= len(before[2]) + len(key) + ENTRY_OVERHEAD_BYTES
+        self._bytes -= len(before.body) + len(key) + ENTRY_OVERHEAD_BYTES

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gc
+
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from quorate.core.errors import StorageError
 from quorate.core.store import Failure
@@ -42,8 +45,10 @@ def test_it_answers_like_a_dictionary_that_forgets_and_stays_within_its_bound(
             cache.clear()
             twin.clear()
         held = {**cache._old, **cache._young}
-        assert all(twin[key] == found for key, found in held.items())
-        total = sum(len(f[2]) + len(k) + ENTRY_OVERHEAD_BYTES for k, f in [*cache._old.items(), *cache._young.items()])
+        assert all(twin[key] == astuple(found) for key, found in held.items())
+        total = sum(
+            len(f.body) + len(k) + ENTRY_OVERHEAD_BYTES for k, f in [*cache._old.items(), *cache._young.items()]
+        )
         assert total == cache._bytes <= BYTES_MAX
         assert not cache._old.keys() & cache._young.keys()
 
@@ -58,6 +63,12 @@ def test_no_put_gives_back_more_than_it_needs() -> None:
         assert before - held <= 1
         most = max(most, held)
     assert held == most, "it is full, and stays so"
+
+
+def test_the_garbage_collector_need_not_look_at_entries() -> None:
+    cache = RecordCache(20_000)
+    cache.put(b"key", (1, 0, bytes(100)))
+    assert [gc.is_tracked(entry) for entry in cache._young.values()] == [False]
 
 
 def test_what_is_used_survives_what_is_not() -> None:
