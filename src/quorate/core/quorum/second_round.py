@@ -15,7 +15,8 @@ them so, the coordinator sends the put once more, before it answers the client (
   this one as well, where its coordinator holds it. If that write and the new event do not meet, both stand. A put also
   becomes a new event if it has more writes to name that end with it (`Sibling.ended`).
 - *Nothing new*, if its event has been replaced here meanwhile, by something that is later than all that it was told of:
-  what the put had to replace is marked as replaced. If that something is earlier, the put is done once more.
+  what the put had to replace is marked as replaced. If that something is earlier, the put is done once more. So is
+  a put that has lost by its time to a value that it has to replace, even if cells were changed since.
 - *Nothing at all*, if somebody has replaced or deleted another attempt at it. Its outcome is unknown.
 
 It never speaks for another put. That one may have been acknowledged and replaced in the meantime, elsewhere.

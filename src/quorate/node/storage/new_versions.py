@@ -301,9 +301,13 @@ class NewVersions:
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
             new = sync(here, Record(seen.clock, [], sent.cells))
-            if context_of(here).time <= told.time or not (new.siblings or new.cells):
+            # Later changes of cells have not replaced it: it has lost by its time to a value that it now removes.
+            has_lost = (
+                last_write_wins and bool(here.siblings) and not new.siblings and told.time < context_of(here).time
+            )
+            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
                 value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
-                keeps = before_each(kept, seen.clock) if kept else None
+                keeps = before_each(kept, seen.clock) if kept or has_lost else None
                 made = self._add(
                     found, name, seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, keeps
                 )
