@@ -1,7 +1,8 @@
 """Makes an update count once, at whichever nodes its client repeats it.
 
 An update such as `ADD` gives another result if it runs twice. It therefore commits together with a *receipt*: the id of
-its request, and its reply. All receipts of an item are under one key, which expires ten minutes after the latest.
+its request, and its reply. All receipts of an item are under one key. A receipt stays for ten minutes. The latest few
+stay until the item has had no such update for a day, so that a wrong clock does not remove them before their retries.
 
 That key has a bounded size, so a busy item loses receipts early. A retry that finds none is applied only if none was
 lost in the last ten minutes. Otherwise its outcome is unknown.
@@ -31,6 +32,8 @@ from quorate.data.tables.writes import Write, Written
 RECEIPTS_LEVEL: Final = 3
 RECEIPTS_BYTES_MAX: Final = 16 * KIB
 """Of one item: about 350 receipts with empty replies."""
+_LATEST_KEPT: Final = 32
+_KEY_LIFETIME_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
 _RECEIPT_BYTES: Final = 44
 """Without its reply."""
@@ -134,17 +137,17 @@ class _Guard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _trimmed(self._receipts, new), TOKEN_LIFETIME_MS)
+        await store(inside, self.key, _trimmed(self._receipts, new), _KEY_LIFETIME_MS)
 
 
 def _trimmed(receipts: _Receipts, new: _Receipt) -> _Receipts:
-    """Receipts of retries stay, because their first attempts may still arrive. `stops` bounds their number."""
-    recent = [one for one in receipts.kept if new.at_ms - one.at_ms < TOKEN_LIFETIME_MS]
-    recent.append(new)
+    """Recent receipts of retries stay, because their first attempts may still arrive. `stops` bounds their number."""
+    recent = [one for one in receipts.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_LIFETIME_MS]
+    recent += [*receipts.kept[-_LATEST_KEPT:], new]
     excess = sum([_RECEIPT_BYTES + len(one.reply) for one in recent]) - RECEIPTS_BYTES_MAX
     lost_ms, kept = receipts.lost_ms, []
     for receipt in recent:
-        if excess > 0 and not receipt.by_retry:
+        if excess > 0 and (not receipt.by_retry or new.at_ms - receipt.at_ms >= TOKEN_LIFETIME_MS):
             excess -= _RECEIPT_BYTES + len(receipt.reply)
             lost_ms = max(lost_ms, receipt.at_ms)
         else:

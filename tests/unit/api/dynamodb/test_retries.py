@@ -144,3 +144,12 @@ def test_without_receipts_a_retry_at_another_node_is_refused() -> None:
     client = Client(TableCluster(level=2))
     assert [client.ask("x", 1), client.ask("x", 2), client.ask("x", 2, node=2)] == [200, 200, 500]
     assert client.count() == 1
+
+
+@pytest.mark.parametrize("hours", [-13, -1, 1, 13])
+@pytest.mark.parametrize("wrong_node", [1, 2])
+def test_a_retry_counts_once_although_a_clock_is_wrong(wrong_node: int, hours: int) -> None:
+    client = Client(cluster := TableCluster())
+    cluster.ports[wrong_node].skew_ms = hours * 3_600_000
+    assert [client.ask("x", 1), client.ask("y", 1, node=2), client.ask("x", 2, node=3)] == [200] * 3
+    assert client.count() == 2
