@@ -70,6 +70,9 @@ class FeedCopy:
         page = await self._link.changes(rng, self._bucket, self._cursor, rng.choice(PAGE_SIZES))
         if page is None:
             return False
+        if not page.cursor:
+            self.values.clear()
+            self._table.count("feed restarts")
         for key, values in page.values:
             self.values.pop(key, None)
             if values:

@@ -14,7 +14,7 @@ from quorate.core import steps
 from quorate.core.store import Failure
 from quorate.data import feeds
 from quorate.data.database import Database
-from quorate.data.session import Operation, Session
+from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.receipts import Attempt
 from quorate.node.node import Node
@@ -71,7 +71,12 @@ class TablePorts:
 
     async def changes(self, rng: SeededRng, bucket: bytes, cursor: str, limit: int) -> FeedPage | None:
         async def read(session: Session, node: Node) -> FeedPage:
-            page = await feeds.changes(session, node, bucket, cursor, limit)
+            try:
+                page = await feeds.changes(session, node, bucket, cursor, limit)
+            except Failed as error:
+                if "too old" not in error.failure.message:  # That happens after a node's clock has jumped.
+                    raise
+                return FeedPage([], "", more=True)
             values = [(change.key, [one.value for one in change.result.siblings]) for change in page.changes]
             return FeedPage(values, page.cursor, page.more)
 
@@ -82,12 +87,21 @@ class TablePorts:
 
     async def perform(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
         """Run an operation of the data layer at any node. None: it has failed."""
+        return await self._perform_at(self._any_node(rng), rng, what, operation)
 
+    async def agreed(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
+        """The result of an operation at every node. None: one has failed, or they differ."""
+        results = [await self._perform_at(number, rng, what, operation) for number in self._ready_nodes()]
+        return results[0] if all(result == results[0] for result in results) else None
+
+    async def _perform_at(
+        self, number: int, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
+    ) -> T | None:
         async def run(server: Server) -> T | Failure:
             session = Session(server.database)
             return await session.outcome(operation(session, server.node))
 
-        result = await self.at(self._any_node(rng), rng, what, run)
+        result = await self.at(number, rng, what, run)
         return None if isinstance(result, Failure) else result
 
     async def at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
@@ -121,7 +135,10 @@ class TablePorts:
         return None if is_lost else result
 
     def _any_node(self, rng: SeededRng) -> int:
-        return rng.choice([number for number, machine in self._cluster.machines.items() if machine.ready] or [0])
+        return rng.choice(self._ready_nodes())
+
+    def _ready_nodes(self) -> list[int]:
+        return [number for number, machine in self._cluster.machines.items() if machine.ready] or [0]
 
     def _after(self, delay_ms: float, resume: Callable[[None], None]) -> None:
         self._cluster.loop.after_ms(delay_ms, lambda: resume(None))

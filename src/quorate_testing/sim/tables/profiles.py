@@ -39,8 +39,8 @@ class Profiles:
         self._table.count(f"put {'failed' if result is None else 'ok'}")
 
     async def audit(self, rng: SeededRng) -> bool:
-        """False: a read has failed, or the replicas are still converging."""
-        before = await self._ports.perform(rng, "read the profiles", _read_all)
+        """False: a read has failed, or the replicas are still converging. Each region reads its own."""
+        before = await self._ports.agreed(rng, "read the profiles", _read_all)
         if before is None or not await self.feed.read(rng):
             return False
         if await self._ports.perform(rng, "read the profiles", _read_all) != before:

@@ -23,6 +23,7 @@ class FeedPage(NamedTuple):
     values: list[tuple[bytes, list[bytes]]]
     """Each key, with the values of its siblings."""
     cursor: str
+    """Empty: the reader's cursor is too old, so it must start again."""
     more: bool
 
 
