@@ -77,7 +77,17 @@ EXPECTED: dict[str, tuple[str, ...]] = {
 
 PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
 """What every healthy cluster counts by itself."""
-ACKNOWLEDGED = ("get ok", "put ok", "list ok", "command ok", "multi ok", "script ok")
+_OF_TABLES = (
+    "PutItem",
+    "UpdateItem",
+    "DeleteItem",
+    "TransactWriteItems",
+    "TransactGetItems",
+    "Query",
+    "Scan",
+    "GetRecords",
+)
+ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", "command", "multi", "script", *_OF_TABLES))
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
