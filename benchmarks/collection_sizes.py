@@ -4,7 +4,8 @@
 
 Three nodes (rocksdb), one command at a time, each on a random member. Small and large take turns. It prints the median
 latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large collections
-change, then a push and a pop of a 1 KB job in an empty queue and in a long one.
+change, then a push and a pop of a 1 KB job in an empty queue and in a long one, and the time from a push at one node
+until a worker that is blocked at another has the job.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ from redis import Redis, ResponseError
 SMALL = 100
 MEMBERS_PER_WRITE = 1_000
 ROUNDS = 3
-SETTLING_S = 10
-"""After the fill, the nodes remove the pages that it has replaced."""
+IDLE_S = 6
+"""Longer than a node waits before it removes replaced pages."""
+SETTLING_S_MAX = 90
 BUCKETS = ("siblings", "none")
 VALUE = "value"
 JOB = bytes(1_000)
@@ -82,6 +84,21 @@ def fill_all(address: str, members: int) -> None:
         list(pool.map(fill_one, sizes, sizes.values()))
 
 
+def used_s(nodes: Nodes) -> float:
+    return sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3))
+
+
+def settle(nodes: Nodes) -> None:
+    """Wait until the nodes have removed the pages that a fill has replaced, and have compacted their files."""
+    began_s = busy_s = perf_counter()
+    while perf_counter() < min(busy_s + IDLE_S, began_s + SETTLING_S_MAX):
+        before_s = used_s(nodes)
+        sleep(1)
+        if used_s(nodes) - before_s > 0.2:
+            busy_s = perf_counter()
+    say(f"the nodes were busy for another {busy_s - began_s:.0f} s")
+
+
 def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
     found, ends_s = [], perf_counter() + seconds
     while (began_s := perf_counter()) < ends_s:
@@ -93,14 +110,14 @@ def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
 def compare(nodes: Nodes, name: str, steps: list[Callable[[], object]], seconds: float) -> None:
     """`steps`: on the small collection, and on the large one."""
     times: list[list[float]] = [[], []]
-    used_s = [0.0, 0.0]
+    spent_s = [0.0, 0.0]
     for _ in range(ROUNDS):
         for side, step in enumerate(steps):
-            before_s = sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3))
+            before_s = used_s(nodes)
             times[side] += times_ms(step, seconds / ROUNDS)
-            used_s[side] += sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3)) - before_s
+            spent_s[side] += used_s(nodes) - before_s
     latency = [statistics.median(side) for side in times]
-    processor = [1000 * used / len(side) for used, side in zip(used_s, times, strict=True)]
+    processor = [1000 * used / len(side) for used, side in zip(spent_s, times, strict=True)]
     shown = [f"{small:5.2f} -> {large:5.2f} ms ({large / small:.1f}x)" for small, large in (latency, processor)]
     say(f"{name:<22} latency {shown[0]}   processor {shown[1]}")
 
@@ -130,6 +147,7 @@ def other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
 
 def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float) -> None:
     fill(jobs, partial(redis.llen, "none:long"), lambda new: redis.lpush("none:long", *[JOB] * len(new)))
+    settle(nodes)
 
     def turn(key: str) -> None:
         redis.lpush(key, JOB)
@@ -142,6 +160,22 @@ def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float) -> None:
             [line.split()[1] for line in status.read_text().splitlines() if "VmHWM" in line] if status.exists() else []
         )
         say(f"node {number}: at most {int(peak[0]) // 1024} MiB of memory" if peak else "")
+
+
+def wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
+    def work(worker: Redis) -> float:
+        assert worker.blpop(["none:woken"], 10) is not None
+        return perf_counter()
+
+    times, ends_s = [], perf_counter() + seconds
+    with ThreadPoolExecutor(1) as pool, connect(nodes.address(2)) as second, connect(nodes.address(3)) as third:
+        while perf_counter() < ends_s:
+            woken = pool.submit(work, random.choice((second, third)))
+            sleep(0.02)  # The worker finds the queue empty, and blocks.
+            pushed_s = perf_counter()
+            redis.lpush("none:woken", JOB)
+            times.append(1000 * (woken.result() - pushed_s))
+    say(f"a blocked worker has its job after {statistics.median(times):.2f} ms (median of {len(times)})")
 
 
 def main() -> None:
@@ -162,12 +196,13 @@ def main() -> None:
         began_s = perf_counter()
         fill_all(nodes.address(), options.members)
         say(f"filled in {perf_counter() - began_s:.0f} s")
-        sleep(SETTLING_S)
+        settle(nodes)
         for conflicts in BUCKETS:
             for name, (kind, step) in COMMANDS.items():
                 steps = [partial(on_random_member, redis, step, f"{conflicts}:{kind}", size) for size in sizes]
                 compare(nodes, f"{name}, {conflicts}", list(steps), options.seconds)
         other_keys(nodes, redis, options.members, 5 * options.seconds)
+        wake_up(nodes, redis, 3 * options.seconds)
         queue(nodes, redis, options.jobs, options.seconds)
 
 

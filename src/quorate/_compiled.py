@@ -57,6 +57,7 @@ CONSTANTS: Final = (
     "quorate/core/wire/handshake.py",
     "quorate/data/types/cells.py",
     "quorate/node/serving/live_buckets.py",
+    "quorate/node/serving/rehearsals.py",
 )
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 

@@ -19,11 +19,13 @@ from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOV
 from quorate.core.pages import layout, tree
 from quorate.core.pages.adoption import BUILDERS, Adoption
 from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.long_writes import rehearsing
+from quorate.core.pages.long_edits import LongEdit
+from quorate.core.pages.long_writes import adapts, rehearsing
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.pages.merge import Merge, merging, synced
 from quorate.core.pages.page_set import PageSet, Row
 from quorate.core.pages.rehearsal import Rehearsal
+from quorate.core.pages.selections import Selection, selected, selecting
 from quorate.core.record import Cell, Record, decode_record, encode_record
 from quorate.core.sorted_sets import PagedSortedSet, Place, SortedSet
 from quorate.core.store import got
@@ -52,6 +54,8 @@ def test_a_tree_depends_only_on_its_rows(edits: list[dict[bytes, bytes | None]],
         assert tree.find_all(pages, root, batch) == {key: model[key] for key in batch if key in model}
         assert tree.index(pages, root, b"3") == sum(key < b"3" for key in model)
         pairs = [(before.get(key), model.get(key)) for key in sorted({*before, *model})]
+        if times := [one[3] for key, one in model.items() if key not in batch]:
+            assert tree.times_without(pages, root, batch) == [min(times), max(times)]
         assert list(tree.differences(pages, old_root, root)) == [(old, new) for old, new in pairs if old != new]
 
 
@@ -183,3 +187,51 @@ def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], t
                 assert repr(in_steps) == replies
         assert layout.unpaged(pages, decode_record(encode_record(paged[at]))) == plain[at]
         assert_reads_alike(pages, paged[at], plain[at], now_ms)
+
+
+def written(pages: PageSet, record: Record, changes: tuple[Change, ...], member: int, now_ms: int, rules: Rules):
+    event = (make_actor(member, 1), now_ms << LOGICAL_BITS, now_ms)
+    write = RecordWrite(pages, record, changes, event, rules, FANOUT)
+    replies_of(write.cells, [changes])
+    return write.result()
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(replicas, writes), min_size=2, max_size=8), st.integers(1, 8))
+def test_a_selection_that_follows_its_source_equals_a_new_one(history: list[tuple], time_ms: int):
+    time = time_ms << LOGICAL_BITS
+    for selection in (Selection(time), Selection(before=time), Selection(sums_beside=make_actor(1, 1))):
+        pages, record, source = PageSet(), Record({}, []), None
+        edit = LongEdit(pages, None, FANOUT)
+        for now_ms, (at, changes) in enumerate(history, 1):
+            record = written(pages, record, changes, at + 1, now_ms, Rules())
+            if layout.is_paged(record) and (source is None or source.name == record.cells[-1].name):
+                assert not any(selecting(pages, record.cells[-1], selection, source, edit))
+                source = record.cells[-1]
+                assert edit.top == selected(pages, source, selection)
+
+
+@settings(max_examples=50)
+@given(writes, writes, writes | whole_keys)
+def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
+    pages, rules = PageSet(), Rules()
+    base = written(pages, Record({}, []), first, 1, 1, rules)
+    rehearsal = Rehearsal(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
+    list(rehearsing(pages, base, rehearsal, rules, FANOUT))
+    if (result := rehearsal.result) is not None:
+        assert not adapts(pages, rehearsal, written(pages, base, long, 1, 2, rules), rules, FANOUT)  # It has the dot.
+        current = written(pages, base, other, 2, 2, rules)
+        if adapts(pages, rehearsal, current, rules, FANOUT):
+            assert rehearsal.builds_on(current) and rehearsal.result == synced(pages, current, result)
+
+
+def test_a_partition_keeps_the_older_generations_once_they_have_piled_up():
+    pages, rules, paged, plain = PageSet(), Rules(1_000, apart_since_ms=1), Record({}, []), Record({}, [])
+    for number in range(1, 7):
+        now_ms = number * 2_000
+        changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 7 + number), b"") for member in range(50))
+        model = CellWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
+        model.apply(changes)
+        paged, plain = written(pages, paged, changes, 1, now_ms, rules), model.result()
+        assert layout.unpaged(pages, paged) == plain
+    assert 150 < len(plain.cells) < 250

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
-from quorate.core.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, RECORD_BYTES_MAX
+from quorate.core.limits import CHANGES_MAX, CHANGES_PER_MS_MIN, CHANGES_PER_TURN_MAX, RECORD_BYTES_MAX
 from quorate.core.ranges import Amount, Body
 from quorate.core.record_types import CellName, CellValue
 
@@ -123,6 +123,11 @@ def writes_stream(changes: tuple[Change, ...]) -> bool:
 def is_long(changes: tuple[Change, ...]) -> bool:
     """True if a write of these is worked out in steps (`core.pages.long_writes`)."""
     return len(changes) > CHANGES_PER_TURN_MAX
+
+
+def long_write_ms(usual_ms: int, changes: int) -> int:
+    """The time limit of a write with this many changes, if other requests have `usual_ms`."""
+    return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_TURN_MAX else 0)
 
 
 def adopts(changes: tuple[Change, ...]) -> bool:

@@ -19,7 +19,7 @@ from quorate.core.causality.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import descends
-from quorate.core.changes import ALWAYS, Outcomes
+from quorate.core.changes import ALWAYS, CLEAR, Outcomes, is_long
 from quorate.core.generations import has_expired, lives
 from quorate.core.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
 from quorate.core.pages.page_set import PageSet
@@ -92,8 +92,13 @@ def restored(
     return encode_record(record)
 
 
-def if_committed(key: bytes, record: Record, intent: Intent, pages: PageSet | None) -> Record:
-    """What `record` holds if the transaction of its intent commits."""
+def if_committed(
+    key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
+) -> Record:
+    """What `record` holds if the transaction of its intent commits. `names`: of the only cells that must be right."""
+    if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
+        changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
+        intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
     actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
     return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 

@@ -39,6 +39,7 @@ from quorate.core.changes import (
     IF_PRESENT,
     IF_UNCHANGED,
     Change,
+    is_long,
 )
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import has_expired
@@ -48,6 +49,7 @@ from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.core.pages.excerpts import RecordWrite
 from quorate.core.pages.layout import roots_of
 from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.rehearsal import Rehearsal, Unrehearsed
 from quorate.core.ports import Clock
 from quorate.core.receipts import Receipts
 from quorate.core.record import TOMBSTONE, Actor, Context, Dot, Record
@@ -63,7 +65,7 @@ _NO_PAGES: Final = PageSet()
 
 
 class RegisterValue:
-    """`record` is the value by now. If it is paged, requests may raise `PagesMissing`."""
+    """`record` is the value by now. Requests may raise `PagesMissing` and `Unrehearsed`."""
 
     __slots__ = (
         "_clock",
@@ -243,6 +245,10 @@ class RegisterValue:
 
     def _write_cells(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
         event = (*self.next_event(self.record), self._clock.wall_ms())
+        if self.pages.rehearses and is_long(changes) and self.fanout and self._rules.level > 1:
+            last = self.pages.rehearsal
+            if last is None or not last.is_of(self.record, changes, event[0], True):
+                raise Unrehearsed(Rehearsal(self.record, changes, event, True), self._rules)
         write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
         outcomes = tuple(write.cells.apply(changes))
         if write.cells.changed:

@@ -17,6 +17,9 @@ from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
+Divided = Generator[None, None, T]
+"""A computation that yields wherever its caller may let other requests run."""
+
 
 class Wait(Generic[T]):
     """Something to await: `start(resume)` begins it, and `resume(value)` is called exactly once when it is done,
@@ -70,6 +73,16 @@ def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], None]) -> None:
     """Begin `coroutine` now; `done(result)` is called when it has ended. What it raises comes out of the callback
     that resumed it, so it has to handle everything that may go wrong in the world."""
     _Run(coroutine, done).go_on()
+
+
+def finished(work: Divided[T]) -> T:
+    """The result of `work`, without pauses."""
+    try:
+        while True:
+            next(work)
+    except StopIteration as end:
+        result: T = end.value
+        return result
 
 
 def immediately(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -160,6 +160,18 @@ def marks_after(
     return sorted(cells, key=_name)
 
 
+def may_drop_marks(cells: Cells, written: list[Cell], now_ms: int) -> bool:
+    """False if a write that replaces at most the cells `written` drops no mark in `cells` for its age or for room.
+
+    `marks_after` then looks up only the runs of the writer's marks, and of checkpoints that have begun to count.
+    """
+    marks = mark_cells(cells)
+    old_before = (now_ms - MARKS_KEPT_MS // 2) << LOGICAL_BITS
+    # Each checkpoint may add a reset, and each sum a reset and a checkpoint.
+    size_bytes = sum(map(_size_of, marks)) + sum([_MARK_BYTES + len(cell.name) for cell in written])
+    return 2 * size_bytes > CELLS_BYTES_MAX or any(cell.time < old_before for cell in marks)
+
+
 def require_room_for_marks(count: int) -> None:
     """Raise `CallerError` if no key can hold marks for so many sums. This check needs no page of a collection."""
     if count * _MARK_BYTES > CELLS_BYTES_MAX:

@@ -136,6 +136,7 @@ class Copy:
         self._source = source
         self._target = target
         self._pages = session.database.store.pages(*source)
+        self._pages.selections = {}
         self._build: _Build | None = None
         self._copied: PagedMembers | None = None
         """The version of the source that the copy equals."""

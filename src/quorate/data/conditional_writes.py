@@ -17,8 +17,9 @@ from quorate.core.record import EMPTY_CONTEXT, Context
 from quorate.core.store import GetResult, PutRequest
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
+from quorate.data.slices import stepped
 from quorate.data.transactions.runner import INTERLEAVED, atomically
-from quorate.data.typed_values import is_typed, typed_put
+from quorate.data.typed_values import as_typed_put, is_typed
 
 
 class Condition(NamedTuple):
@@ -35,7 +36,10 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     _check(session, keys)
     for write in writes:
         session.database.check_value(write.value)
-    puts = [typed_put(one, session.now_ms(), True) if is_typed(one.content_type) else one for one in writes]
+    puts = [
+        await stepped(session, as_typed_put(one, session.now_ms(), True)) if is_typed(one.content_type) else one
+        for one in writes
+    ]
 
     async def body(inside: Session) -> list[int]:
         unmet = [at for at, condition in enumerate(conditions) if not await _holds(inside, condition)]

@@ -108,6 +108,6 @@ async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]],
 
 async def _whole(session: Session, bucket: bytes, key: bytes, result: GetResult) -> GetResult:
     try:
-        return await paged_reads.as_one_value(session, (bucket, key), result)
+        return await paged_reads.as_typed_value(session, (bucket, key), result)
     except CallerError:
         return GetResult(result.context, [])  # A refusal would stop the feed at this key for ever.

@@ -8,6 +8,7 @@ from quorate.core.buckets import needs_serialised
 from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import is_same_bucket_generation
+from quorate.core.limits import CELL_NAME_BYTES_MAX
 from quorate.core.record import Context
 from quorate.core.store import KeyStore
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
@@ -15,6 +16,12 @@ from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 Key = tuple[bytes, bytes]
 """(bucket, key), as `core.keyspace.split_name` gives them."""
 STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
+
+
+def check_cell_name(size: int) -> None:
+    """Raise `CallerError` if a field or member of this many bytes is too long."""
+    if size > CELL_NAME_BYTES_MAX:
+        raise CallerError(f"a field or member has at most {CELL_NAME_BYTES_MAX} bytes; this one has {size}")
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:

@@ -20,8 +20,10 @@ from quorate.core.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VA
 from quorate.core.pages.page_set import PagesMissing
 from quorate.core.record_types import Cell, Cells
 from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
+from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
+from quorate.data.typed_values import as_sibling, as_typed_put
 
 T = TypeVar("T")
 
@@ -31,6 +33,7 @@ _REMOVED_MIN: Final = 256
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
     pages = store.pages(*key)
     pages.roots = pages.roots or roots_of(collection.cells)
+    pages.selections = pages.selections or {}
     return PagedMembers(pages, collection)
 
 
@@ -157,8 +160,19 @@ async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResul
     return await whole(session, key, found)
 
 
+async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetResult:
+    """`found`, with a paged collection as its only sibling (`data.typed_values`)."""
+    if not size_in_pages(found):
+        return found
+    await session.pause()  # One command may read many keys.
+    found = await as_one_value(session, key, found)
+    if found.collection is None:
+        return found
+    return GetResult(found.context, [await slices.stepped(session, as_sibling(found.collection))])
+
+
 async def get_whole(session: Session, key: Key) -> GetResult:
-    return await as_one_value(session, key, await session.get(key))
+    return await as_typed_value(session, key, await session.get(key))
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
@@ -166,14 +180,21 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
 
 
+async def put_typed(session: Session, request: PutRequest) -> PutResult:
+    """Replace all that the key holds by the typed value in `request`."""
+    # A node that does not serve cannot tell, and refuses the put as unavailable.
+    is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
+    return await session.put(await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register)))
+
+
 async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
     if result.done or result.before is None:
         return result
-    return replace(result, before=await as_one_value(session, key, result.before))
+    return replace(result, before=await as_typed_value(session, key, result.before))
 
 
 async def with_whole_values(session: Session, bucket: bytes, page: KeysPage) -> KeysPage:
     if sum(map(size_in_pages, page.results)) > COLLECTION_READ_BYTES_MAX:
         raise CallerError(f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; ask for fewer, or no values")
     pairs = zip(page.keys, page.results, strict=False)
-    return replace(page, results=[await as_one_value(session, (bucket, key), found) for key, found in pairs])
+    return replace(page, results=[await as_typed_value(session, (bucket, key), found) for key, found in pairs])

@@ -18,9 +18,11 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from msgspec.structs import replace
 
 from quorate.core import steps
-from quorate.core.changes import REMOVE, is_long, writes_stream
+from quorate.core.changes import REMOVE, writes_stream
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.keyspace import ALL_BUCKETS
+from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.core.pages.selections import BEING_SELECTED
 from quorate.core.store import (
     Failure,
     GetRequest,
@@ -41,6 +43,7 @@ from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
 
 T = TypeVar("T")
+R = TypeVar("R", PutRequest, LifetimeRequest)
 Operation = Coroutine[Any, Any, T]
 """A call of an `async` function of this layer. It raises `Failed` or `CallerError`."""
 
@@ -162,8 +165,8 @@ class Session:
         require(self.account, Need.WRITE, request.bucket)
         if writes_stream(request.changes):  # Copies and imports write streams too.
             require_streams(self.database.store, [(request.bucket, request.key)])
-        if self.workspace is not None and is_long(request.changes) and not self.in_script:
-            for _ in self.workspace.rehearsing(request):
+        if self.workspace is not None and request.changes and not self.in_script:
+            for _ in self.workspace.preparing(request):
                 await self.pause()
         options = self._options
         if options is not DEFAULTS:
@@ -171,6 +174,8 @@ class Session:
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
+        if type(answer) is Failure:
+            answer = await self._when_selected(self.store.put, request, answer)
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
@@ -179,10 +184,26 @@ class Session:
     async def change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
         require(self.account, Need.WRITE, request.bucket)
         request = replace(request, timeout_ms=self.left_ms())
-        result: LifetimeResult = _checked(await steps.Wait(lambda resume: self.store.change_lifetime(request, resume)))
+        answer: LifetimeResult | Failure = await steps.Wait(partial(self.store.change_lifetime, request))
+        if type(answer) is Failure:
+            answer = await self._when_selected(self.store.change_lifetime, request, answer)
+        result = _checked(answer)
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
         return result
+
+    async def _when_selected(
+        self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
+    ) -> T | Failure:
+        """Repeat a write while its coordinator refuses it because a pass over the collection is not finished."""
+        clock = self.database.clock
+        ends_ms = self._ends_ms or clock.monotonic_ms() + (0 if request.timeout_ms else REQUEST_TIMEOUT_MAX_MS)
+        while isinstance(answer, Failure) and answer.message == BEING_SELECTED:
+            if clock.monotonic_ms() + answer.retry_after_ms >= ends_ms or not self.connected:
+                break
+            await self.pause(answer.retry_after_ms)
+            answer = await steps.Wait(partial(ask, replace(request, timeout_ms=self.left_ms())))
+        return answer
 
     async def keys(self, request: KeysRequest) -> KeysPage:
         """A page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from quorate.core.steps import Divided
 from quorate.data.session import Session
 
 T = TypeVar("T")
@@ -14,6 +15,17 @@ U = TypeVar("U")
 
 ITEMS_PER_TURN: Final = 4_096
 """For work of about a microsecond on each."""
+
+
+async def stepped(session: Session, work: Divided[T]) -> T:
+    """The result of `work`, with a pause after each step."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        await session.pause()
 
 
 async def converted(

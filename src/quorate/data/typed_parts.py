@@ -18,11 +18,11 @@ from quorate.core.pages import layout
 from quorate.core.pages.members import Members
 from quorate.core.record import Cell, Cells, Sibling
 from quorate.core.store import PutRequest
-from quorate.data import paged_reads
+from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.typed_values import is_typed, siblings_of, typed_put
+from quorate.data.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
 
@@ -82,8 +82,10 @@ async def put(session: Session, request: PutRequest, members_before: int) -> Non
     """Add the members of a later part. `members_before`: in all earlier parts. Repeating it changes nothing."""
     if not is_typed(request.content_type):
         raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
-    whole = typed_put(request, session.now_ms(), session.is_register((request.bucket, request.key)))
-    changes = [_moved(change, members_before) for change in whole.changes if change.action != CLEAR]
+    is_register = session.is_register((request.bucket, request.key))
+    whole = await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register))
+    moved = (_moved(change, members_before) for change in whole.changes if change.action != CLEAR)
+    changes = await slices.collected(session, moved)
     if changes:
         await session.put(replace(whole, changes=tuple(changes)))
 

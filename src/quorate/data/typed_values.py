@@ -13,9 +13,8 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from math import isfinite, isnan
+from operator import attrgetter
 from typing import Any, Final
-
-import msgspec
 
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import (
@@ -36,10 +35,11 @@ from quorate.core.errors import CallerError
 from quorate.core.hyperloglog import REGISTER_MAX, REGISTERS, estimate
 from quorate.core.limits import CELLS_MAX
 from quorate.core.record import Sibling
-from quorate.core.record_types import CellValue
+from quorate.core.record_types import Cells, CellValue
+from quorate.core.steps import Divided, finished
 from quorate.core.store import Collection, GetResult, PutRequest
-from quorate.data.keys import STREAMS_NEED
-from quorate.data.types.cells import check_cell_name
+from quorate.data import long_json
+from quorate.data.keys import STREAMS_NEED, check_cell_name
 from quorate.data.types.streams import documents as streams
 
 MEDIA_TYPES: Final = {
@@ -51,45 +51,48 @@ MEDIA_TYPES: Final = {
     STREAM: "application/vnd.quorate.stream+json",
 }
 _KINDS: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
-_encode: Final = msgspec.json.Encoder().encode
+_MEMBERS_PER_STEP: Final = 2_048
 
 
 def siblings_of(result: GetResult) -> list[Sibling]:
     """What a key holds, with a typed value as a single sibling."""
-    return result.siblings if result.collection is None else [_as_sibling(result.collection)]
+    return result.siblings if result.collection is None else [finished(as_sibling(result.collection))]
 
 
-def _as_sibling(collection: Collection) -> Sibling:
+def as_sibling(collection: Collection) -> Divided[Sibling]:
     assert not collection.is_paged, "`data.paged_reads.whole` reads its members"
-    kind = collection.cells[0].name[:1]
+    cells = collection.cells
+    kind, last = cells[0].name[:1], max(cells, key=attrgetter("time"))
     document: Any
     if kind == HYPERLOGLOG:
-        registers = value_of(collection.cells)
+        registers = value_of(cells)
         assert isinstance(registers, bytes)
         document = {"count": estimate(registers), "registers": b64encode(zlib.compress(registers)).decode()}
     elif kind == STREAM:
-        document = streams.document_of(collection.cells)
-    elif kind == LIST:
-        document = [_json_value(value) for _, value in values(collection.cells)]
+        document = yield from streams.document_of(cells)
     else:
-        found = {_text(name): _json_value(value) for name, value in values(collection.cells)}
-        document = list(found) if kind == SET else found
-    last = max(collection.cells, key=lambda cell: cell.time)
-    return Sibling(
-        last.actor,
-        last.counter,
-        collection.time,
-        _json(document),
-        MEDIA_TYPES[kind],
-        expiry_ms=collection.expiry_ms,
-    )
+        document = yield from _document_of(kind, cells)
+    value = yield from long_json.encoded(document)
+    return Sibling(last.actor, last.counter, collection.time, value, MEDIA_TYPES[kind], expiry_ms=collection.expiry_ms)
 
 
-def _json(document: Any) -> bytes:
-    try:
-        return _encode(document)
-    except UnicodeEncodeError:
-        return json.dumps(document, separators=(",", ":")).encode()
+def _document_of(kind: bytes, cells: Cells) -> Divided[Any]:
+    named: dict[str, str | float | None] = {}
+    listed: list[str | float | None] = []
+    begin = 0
+    while begin < len(cells):
+        end = begin + _MEMBERS_PER_STEP
+        while end < len(cells) and cells[end].name == cells[end - 1].name:
+            end += 1
+        members = values(cells[begin:end])
+        if kind in (LIST, SET):
+            listed += [_json_value(name if kind == SET else value) for name, value in members]
+        else:
+            named.update({_text(name): _json_value(value) for name, value in members})
+        begin = end
+        if len(cells) > _MEMBERS_PER_STEP:
+            yield
+    return listed or named
 
 
 def _json_value(value: CellValue) -> str | float | None:
@@ -109,6 +112,11 @@ def is_typed(content_type: str) -> bool:
 
 
 def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
+    """`as_typed_put` in one step."""
+    return finished(as_typed_put(request, now_ms, serialised))
+
+
+def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[PutRequest]:
     """The put that replaces all that the key holds by the typed value in `request`. Raises `CallerError`.
 
     `now_ms` is the time in Unix milliseconds. `serialised`: the bucket has no conflicts, and so it may have lists.
@@ -125,12 +133,18 @@ def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
     if kind == STREAM and not serialised:
         raise CallerError(needs_serialised(request.bucket, *STREAMS_NEED))
     try:
-        document = json.loads(request.value)
+        document = yield from long_json.decoded(request.value, CELLS_MAX)
     except (ValueError, RecursionError) as error:
         raise CallerError(f"the value is not valid {request.content_type}: {error}") from None
     if isinstance(document, list | dict) and len(document) > CELLS_MAX:
-        raise CallerError(f"a collection has at most {CELLS_MAX} members; this one has {len(document)}")
-    changes = [Change(CLEAR, kind), *(Change(ASSIGN, kind + name, value) for name, value in _cells(kind, document))]
+        raise CallerError(f"a collection has at most {CELLS_MAX} members in one write; this one has more")
+    cells = (yield from streams.cells_of(document)) if kind == STREAM else _cells(kind, document)
+    changes = [Change(CLEAR, kind)]
+    for name, value in cells:
+        check_cell_name(len(name))
+        changes.append(Change(ASSIGN, kind + name, value))
+        if not len(changes) % _MEMBERS_PER_STEP:
+            yield
     if request.ttl_ms >= 0 and len(changes) > 1:
         changes.append(Change(ASSIGN, EXPIRY, now_ms + request.ttl_ms if request.ttl_ms else 0))
     return PutRequest(
@@ -149,19 +163,15 @@ def _cells(kind: bytes, document: Any) -> Iterator[tuple[bytes, CellValue]]:
     """Name and value of each cell of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
         yield b"", _registers(document)
-    elif kind == STREAM:
-        for cell in streams.cells_of(document):
-            check_cell_name(len(cell[0]))
-            yield cell
     elif kind == SET and isinstance(document, list):
         for member in document:
-            yield _name(member), None
+            yield _bytes(member), None
     elif kind == LIST and isinstance(document, list):
         for place, element in enumerate(document):
             yield (LIST_MIDDLE + place).to_bytes(8, "big"), _bytes(element)
     elif kind not in (SET, LIST) and isinstance(document, dict):
         for name, value in document.items():
-            yield _name(name), score_of(_score(value)) if kind == SORTED_SET else _bytes(value)
+            yield _bytes(name), score_of(_score(value)) if kind == SORTED_SET else _bytes(value)
     else:
         raise CallerError("a set or list is a JSON array of text, and a hash or sorted set is a JSON object")
 
@@ -175,12 +185,6 @@ def _registers(document: Any) -> bytes:
     if len(registers) != REGISTERS or max(registers) > REGISTER_MAX:
         raise CallerError('a HyperLogLog is {"registers": "…"}, exactly as it was read')
     return registers
-
-
-def _name(text: object) -> bytes:
-    name = _bytes(text)
-    check_cell_name(len(name))
-    return name
 
 
 def _bytes(value: object) -> bytes:

@@ -36,7 +36,7 @@ from quorate.core.limits import (
 )
 from quorate.core.local_control import ACTIONS
 from quorate.core.store import AGE_MAX_MS
-from quorate.data.types.cells import check_cell_name
+from quorate.data.keys import check_cell_name
 
 Place = Literal["path", "query", "header"]
 Schema = dict[str, Any]

@@ -22,10 +22,10 @@ from quorate.api.http.siblings import answer
 from quorate.core.causality.context import encode_context
 from quorate.core.record import Context
 from quorate.core.store import PutRequest, PutResult
-from quorate.data import paged_reads
+from quorate.data import paged_reads, slices
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import BUCKET
-from quorate.data.typed_values import is_typed, typed_put
+from quorate.data.typed_values import as_typed_put, is_typed
 
 _NO_BODY_MAX = 64 * 1024
 
@@ -56,7 +56,8 @@ async def _put(call: Call, request: PutRequest, conditional: bool) -> web.Stream
     async def write(condition: int, context: Context | None) -> PutResult:
         put = replace(request, condition=condition, context=context)
         if typed:
-            put = typed_put(put, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
+            steps = as_typed_put(put, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
+            put = await call.perform(lambda session: slices.stepped(session, steps))
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
         return await call.perform(lambda session: paged_reads.put(session, put))

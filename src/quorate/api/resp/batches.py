@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.api.resp import replies
@@ -26,7 +27,9 @@ from quorate.api.resp.waiting_commands import run_in_order
 from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.record import Context
+from quorate.core.steps import Divided, finished
 from quorate.core.store import Failure
+from quorate.data import slices
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 EXEC: Final = b"EXEC"
+_COMMANDS_PER_TURN: Final = 2_048
 _IN_THE_MIDDLE: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
     "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
@@ -93,20 +97,61 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
-    table = connection.server.commands_for(connection)
-    named = {
-        place: (command, _keys_of(connection, command, arguments))
-        for place, arguments in enumerate(commands)
-        if (command := table.get(arguments[0]) or table.get(arguments[0].upper()))
-    }
-    properties = connection.store.bucket_properties
-    buckets = {bucket for _, keys in named.values() for bucket, _ in keys or ()}
-    transactional = {bucket for bucket in buckets if properties(bucket).serialised}
-    # Other nodes may have transactions in a bucket that is changing to `conflicts=none` (`require_lasting_kind`).
-    if len(commands) > 1 and any(properties(bucket, True).serialised for bucket in buckets - transactional):
+    if len(commands) <= _COMMANDS_PER_TURN:
+        _start(commands, finished(_uses_of(connection, commands)), watched, connection)
+        return
+
+    async def prepare(call: Call, arguments: list[bytes]) -> bytes:
+        await _hold(call, commands)
+        uses = await slices.stepped(call, _uses_of(connection, commands))
+        connection.prepared = deque([partial(_start, commands, uses, watched)])
+        connection.run_again([[EXEC]])
+        return b""
+
+    run_in_order(connection, Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
+
+
+async def _hold(call: Call, commands: list[list[bytes]]) -> None:
+    for begin in range(0, len(commands), slices.ITEMS_PER_TURN):
+        if begin:
+            await call.pause()
+        call.hold(sum(map(held_bytes_of, commands[begin : begin + slices.ITEMS_PER_TURN])))
+
+
+def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
+    """By the places of the commands. None: a bucket that they name is changing to `conflicts=none`."""
+    table, properties = connection.server.commands_for(connection), connection.store.bucket_properties
+    uses: dict[int, _Use] = {}
+    known: set[bytes] = set()
+    transactional: set[bytes] = set()
+    for place, arguments in enumerate(commands):
+        if place and not place % _COMMANDS_PER_TURN:
+            yield
+        command = table.get(arguments[0]) or table.get(arguments[0].upper())
+        if command is None:
+            continue
+        keys = _keys_of(connection, command, arguments)
+        for bucket, _ in keys or ():
+            if bucket not in known:
+                known.add(bucket)
+                if properties(bucket).serialised:
+                    transactional.add(bucket)
+        if use := _use_of(command, keys, transactional):
+            uses[place] = use
+    # Other nodes may already have transactions in such a bucket (`require_lasting_kind`).
+    is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
+    return None if is_changing else uses
+
+
+def _start(
+    commands: list[list[bytes]],
+    uses: dict[int, _Use] | None,
+    watched: Mapping[Key, Context],
+    connection: RespConnection,
+) -> None:
+    if uses is None:
         connection.reply(replies.failure(CHANGING_KIND))
         return
-    uses = {place: use for place, (command, keys) in named.items() if (use := _use_of(command, keys, transactional))}
     parts = _parts(connection, uses, bool(watched))
     try:
         first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
@@ -216,7 +261,7 @@ class _Batch:
         run_in_order(connection, Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
 
     async def _run(self, call: Call, arguments: list[bytes]) -> bytes:
-        call.hold(sum([held_bytes_of(command) for command in self._commands]))
+        await _hold(call, self._commands)
         try:
             failures = await for_each(call, self._parts, lambda part: self._run_part(call.fork(), part))
         except WatchedKeyChanged:

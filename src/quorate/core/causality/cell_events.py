@@ -43,7 +43,7 @@ EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
 longer lifetime to arrive."""
 NOTHING_KEPT: Final = KeptLifetime()
-_PILED_UP_MAX: Final = 128
+PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is not kept."""
 
 
@@ -194,7 +194,7 @@ class CellEvent:
         previous = self.found.previous
         if not self.found.lives and 0 < self._rules.apart_since_ms <= previous >> LOGICAL_BITS:
             older = [cell for cell in kept if cell.time < previous]
-            kept = older if len(older) > _PILED_UP_MAX else kept
+            kept = older if len(older) > PILED_UP_MAX else kept
         return tuple(kept)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:

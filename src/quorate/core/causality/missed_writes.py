@@ -25,7 +25,7 @@ from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type, has_names
-from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome
+from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.record_types import Actor, Dot, Record
 
@@ -38,6 +38,8 @@ def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool)
     """Can `complete` make these right afterwards? They must all do the same, so that their order does not matter."""
     action = requests[0][0].action
     if action != ADD and not at_first_replica:
+        return False
+    if is_long(requests[0]):  # `complete` cannot work in steps.
         return False
     if action not in _NEED_NO_READ:
         return all(changes == DELETE for changes in requests)

@@ -64,7 +64,8 @@ def possible_terms(
     """For each index, the terms of a stored record. Raises `PagesMissing`."""
     records = [stored]
     if pending is not None and pending.intent is not None and pending.intent.write:
-        records.append(if_committed(key, stored, pending.intent, pages))
+        fields = {HASH + index.field.encode() for index in indexes}
+        records.append(if_committed(key, stored, pending.intent, pages, fields))
     documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
     found = [_of_documents(index, documents) for index in indexes]
     for record in records:

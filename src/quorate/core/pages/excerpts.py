@@ -8,21 +8,24 @@ and which type it has, and what they do to the stand-ins is then done to the cel
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_events import PILED_UP_MAX, Rules
 from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.cells import EXPIRY, amount_in, cells_of_type, value_cells
+from quorate.core.cells import EXPIRY, SORTED_SET, cells_of_type, value_cells
 from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, Change
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import PAGE_BYTES_MAX
 from quorate.core.pages import adoption, layout, tree
 from quorate.core.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
+from quorate.core.pages.long_edits import scattered_per_step
 from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
 from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Record
-from quorate.core.sums import marks_in
+from quorate.core.sums import marks_in, may_drop_marks, require_room_for_marks
 
 _SMALL: Final = 256
 """A cell with more bytes counts as several."""
@@ -57,7 +60,8 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
 
 
 class Excerpt:
-    """Of one record, or of several copies of a key. Then it also has all cells in which they differ."""
+    """Of one record, or of several copies of a key. Then it also has the first cells in which they differ, and the
+    stand-ins of all copies are those of the first."""
 
     def __init__(
         self,
@@ -68,16 +72,24 @@ class Excerpt:
         now_ms: int,
         rules: Rules,
     ) -> None:
-        """At least one of `records` is paged. `actor` makes `changes`. Raises `PagesMissing`."""
+        """At least one of `records` is paged. `actor` makes `changes` to the first. Raises `PagesMissing`."""
         self._pages = pages
         self._now_ms = now_ms
-        first = next(record for record in records if is_paged(record))
-        self._fanout = layout.fanout_of(first)
+        self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.cells, self._fanout) for record in records]
-        self._trees = parts[records.index(first)][1]
-        names = self._names(records, [trees for _, trees in parts], list(changes), actor, rules)
-        self._named = {kind: self._read(top, names) for kind, top in self._trees.items()}
-        exact = len(records) > 1 or not _is_regular(first, now_ms)
+        self._trees = parts[0][1]
+        wanted = list(changes)
+        names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
+        self._named: dict[bytes, Named] = {}
+        for kind, top in self._trees.items():
+            sums: Named = {} if rules.linear else self._sums_to_mark(top, wanted, actor)
+            self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
+            names.update(sums)
+        if marked := self._marked_names(records, actor, rules.linear).difference(names):
+            for kind, top in self._trees.items():
+                self._named[kind].update(self._read(top, marked))
+            names.update(marked)
+        exact = len(records) > 1 or not _is_regular(records[0], now_ms)
         self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
         stand_ins = [cell for cells in self._stand_ins.values() for cell in cells]
         self.records: list[Record] = []
@@ -86,8 +98,8 @@ class Excerpt:
             found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
             cells = [cell for named in found.values() for group in named.values() for cell in group]
             self.records.append(Record(record.clock, record.siblings, layout.joined(others, cells + stand_ins)))
-        tops, own = list(map(paged_in, self._trees.values())), self.records[records.index(first)]
-        shown = [cell for cell in own.cells if can_be_paged(cell.name)]
+        tops = list(map(paged_in, self._trees.values()))
+        shown = [cell for cell in self.records[0].cells if can_be_paged(cell.name)]
         self.beside = (
             sum([top.count for top in tops]) - len(shown),
             sum([top.size_bytes for top in tops]) - layout.size_of(shown),
@@ -103,22 +115,45 @@ class Excerpt:
         rules: Rules,
     ) -> set[bytes]:
         names = {change.name for change in changes}
-        names.update([mark.name for record in records for mark in marks_in(record.cells)])
-        for own in trees:
-            for kind in {*own, *self._trees} if own is not self._trees else ():
+        for own in trees[1:]:
+            for kind in sorted({*own, *self._trees}):
                 roots = [paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees, own)]
-                names.update([row[0] for pair in tree.differences(self._pages, *roots) for row in pair if row])
-        if rules.linear:
-            return names
-        # A reset or a new lifetime leaves a mark for each sum of another actor (`core.sums`).
-        marks_sums = any(change.action in (CLEAR, EXCHANGE) or change.name == EXPIRY for change in changes)
-        for top in self._trees.values():
-            if marks_sums and any(sums and other != actor for other, _, sums in paged_in(top).writers):
-                cells = layout.cells_since(self._pages, top)
-                names.update([cell.name for cell in cells if cell.actor != actor and amount_in(cell.value) is not None])
-            if rules.apart_since_ms and _piles_up(records[0], top, self._now_ms):
-                names.update([cell.name for cell in layout.cells_since(self._pages, top)])
+                pairs = islice(tree.differences(self._pages, roots[0], roots[1]), scattered_per_step(self._fanout))
+                names.update([row[0] for pair in pairs for row in pair if row])
+        if rules.apart_since_ms and not rules.linear:
+            found = generation_of(records[0], self._now_ms)
+            for top in self._trees.values():
+                if not found.lives and paged_in(top).oldest < found.previous:
+                    names.update(self._piled_up(top, found.previous, names))
         return names
+
+    def _marked_names(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
+        """The members that the write needs for the record's marks. Each may lie in a page of its own."""
+        marks = [mark for record in records for mark in marks_in(record.cells)]
+        if marks and len(records) == 1 and not linear:
+            written = [cell for named in self._named.values() for group in named.values() for cell in group]
+            if not may_drop_marks(records[0].cells, written, self._now_ms):
+                since = generation_of(records[0], self._now_ms).since
+                marks = [mark for mark in marks if mark.actor == actor or (not mark.reset and mark.time < since)]
+        return {mark.name for mark in marks}
+
+    def _piled_up(self, top: Cell, before: int, names: set[bytes]) -> list[bytes]:
+        """Other members of older generations. During a partition, a write counts them to choose which stay."""
+        found: list[bytes] = []
+        for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
+            found += [row[0] for row in rows if row[3] < before and row[0] not in names]
+            if len(found) > PILED_UP_MAX:
+                break
+        return found
+
+    def _sums_to_mark(self, top: Cell, changes: list[Change], actor: Actor) -> Named:
+        """A reset or a new lifetime leaves a mark for each sum of another actor (`core.sums`)."""
+        count = foreign_sums(top, actor)
+        if not count or not any(map(_marks_all_sums, changes)):
+            return {}
+        require_room_for_marks(count)
+        found = selected(self._pages, top, of_foreign_sums(top, actor))
+        return {} if found is None else layout.by_name(layout.cells_since(self._pages, found))
 
     def _read(self, top: Cell, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
@@ -130,8 +165,7 @@ class Excerpt:
             return ()
         times = [top.time]
         if exact:
-            rest = tree.edited(self._pages, paged.root, dict.fromkeys(named), paged.fanout)
-            times = list(tree.summary(self._pages, rest)[3:])
+            times = tree.times_without(self._pages, paged.root, named)
         cells: list[Cell] = []
         number = 0
         while len(cells) < len(times):
@@ -157,7 +191,11 @@ class Excerpt:
             if top is None or not kept:
                 top, before = None, {}
             elif len(kept) < len(stand_ins):
-                top, before = self._without_expired(top, built_on), {}
+                selection = self._staying(built_on, kept[0] == stand_ins[0])
+                top = selected(pages, top, selection)
+                if kind == SORTED_SET and pages.backlog is not None:
+                    pages.backlog.clear()  # The order of a selection is complete.
+                before = layout.by_name([cell for group in before.values() for cell in group if selection.has(cell)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         refuse_oversized_pages(pages, known)
         others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
@@ -166,11 +204,12 @@ class Excerpt:
             return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
         return Record(excerpt.clock, excerpt.siblings, layout.joined(others, trees))
 
-    def _without_expired(self, top: Cell, built_on: Record) -> Cell | None:
-        """The cells outside the excerpt that stay, if a write has dropped the older generations."""
-        found, named = generation_of(built_on, self._now_ms), self._named[top.name]
-        cells = layout.cells_since(self._pages, top, found.since if found.lives else found.previous)
-        return layout.built(self._pages, tuple([cell for cell in cells if cell.name not in named]), self._fanout)
+    def _staying(self, built_on: Record, has_oldest: bool) -> Selection:
+        """The cells that stay if a write has dropped some generations: the later ones, unless they have piled up."""
+        found = generation_of(built_on, self._now_ms)
+        if has_oldest:
+            return Selection(before=found.previous)
+        return Selection(found.since if found.lives else found.previous)
 
 
 class RecordWrite:
@@ -229,13 +268,12 @@ class RecordWrite:
         return Record({**record.clock, top.actor: counter}, record.siblings, record.cells)
 
 
+def _marks_all_sums(change: Change) -> bool:
+    value = change.value
+    return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
+
+
 def _is_regular(record: Record, now_ms: int) -> bool:
     """True if it holds one value, of which nothing has expired. Then the times of its cells decide nothing."""
     is_alone = len(value_cells(record.cells)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
     return is_alone and not hidden_before(record, now_ms)
-
-
-def _piles_up(record: Record, top: Cell, now_ms: int) -> bool:
-    """True if several generations have expired. During a partition, a write counts their cells to choose which stay."""
-    found = generation_of(record, now_ms)
-    return not found.lives and paged_in(top).oldest < found.previous

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import groupby, islice
+from operator import attrgetter
 from typing import Final, TypeVar
 
 from quorate.core.pages import layout, tree
 from quorate.core.pages.layout import Named, paged_in
 from quorate.core.pages.page_set import PageSet, Row
-from quorate.core.record_types import Cell
+from quorate.core.record_types import Cell, Cells
+from quorate.core.steps import Divided
 
 T = TypeVar("T")
 
@@ -21,6 +23,15 @@ _BACKLOG_MAX: Final = 1 << 18
 def scattered_per_step(fanout: int) -> int:
     """How many members one step changes if each may have a page of its own."""
     return 4 * fanout
+
+
+def built_in_steps(pages: PageSet, cells: Cells, fanout: int) -> Divided[Cell | None]:
+    """As `layout.built`."""
+    edit, members = LongEdit(pages, None, fanout), groupby(cells, attrgetter("name"))
+    while named := {name: tuple(group) for name, group in islice(members, fanout * fanout)}:
+        yield from edit.change({}, named)
+    yield from edit.settle()
+    return edit.top
 
 
 class LongEdit:
@@ -40,11 +51,11 @@ class LongEdit:
 
     def postponing(self, work: Callable[[], T]) -> T:
         """Do `work`, and only collect its edits of the order by score."""
-        self._pages.backlog = self.backlog
+        outer, self._pages.backlog = self._pages.backlog, self.backlog
         try:
             return work()
         finally:
-            self._pages.backlog = None
+            self._pages.backlog = outer
 
     def change(self, before: Named, after: Named) -> Iterator[None]:
         """As `layout.changed`. It yields after each step."""

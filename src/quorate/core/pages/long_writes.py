@@ -13,22 +13,24 @@ from itertools import islice
 from typing import Final
 
 from quorate.core.causality.cell_events import Rules
-from quorate.core.causality.version_vectors import join
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.version_vectors import descends, join
 from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import ASSIGN, CLEAR, REMOVE, REMOVE_SEEN, WITHDRAW, Change, Outcome
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
-from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.merge import caught_up
+from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record_types import Record
 from quorate.core.sums import mark_cells
 
 _ACTIONS: Final = (ASSIGN, REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
-_MARKS_MAX: Final = 1_024
-"""Each step reads all marks, so with more of them one long step is cheaper."""
+_MARKS_PER_CHUNK: Final = 2_048
+"""Each step copies all marks. So with many of them, it takes several chunks of members."""
 
 Steps = Iterator[list[bytes]]
 """Each step yields the roots that the next one needs."""
@@ -44,9 +46,7 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rule
     outcomes: list[Outcome] = [None] * len(rehearsal.changes)
     order = LongEdit(pages, None, fanout)
     result: Record | None = None
-    for places in chunks or ():
-        if record is not None and len(mark_cells(record.cells)) > _MARKS_MAX:
-            return
+    while chunks is not None and (places := _next_places(chunks, record)):
         changes = tuple([rehearsal.changes[place] for place in places])
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, rehearsal, rules, fanout))
@@ -64,6 +64,33 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rule
         rehearsal.result = yield from _with_order(order, Record(clock, result.siblings, result.cells))
     if chunks is not None:
         rehearsal.outcomes = outcomes
+
+
+def adapts(pages: PageSet, rehearsal: Rehearsal, record: Record | None, rules: Rules, fanout: int) -> bool:
+    """Make a finished rehearsal build on `record`, which has merged other writes since. They are concurrent with it.
+
+    False: they have changed too much, or have taken its dot.
+    """
+    base, actor = rehearsal.base or Record({}, []), rehearsal.event[0]
+    if record is None or rehearsal.outcomes is None or not descends(record.clock, base.clock):
+        return False
+    if record.clock.get(actor) != base.clock.get(actor):
+        return False
+    if rehearsal.result is not None:
+        try:
+            merged = caught_up(pages, record, rehearsal.result, base, fanout)
+        except PagesMissing:
+            return False
+        if merged is None:
+            return False
+        rehearsal.result = resolve_last_write_wins(merged) if rules.last_write_wins else merged
+    rehearsal.base = record
+    return True
+
+
+def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
+    marks = 0 if record is None else len(mark_cells(record.cells))
+    return [place for chunk in islice(chunks, 1 + marks // _MARKS_PER_CHUNK) for place in chunk]
 
 
 def _written(

@@ -16,6 +16,7 @@ from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTE
 from quorate.core.pages import layout, tree
 from quorate.core.pages.layout import cells_in, paged_in
 from quorate.core.pages.page_set import PageSet, Row
+from quorate.core.pages.selections import Selection, selected
 from quorate.core.record_types import Cell, Cells, Paged
 from quorate.core.store import Collection
 from quorate.core.sums import without_marked
@@ -111,7 +112,7 @@ class PagedMembers(Members):
             pages, stored = self.pages, paged_in(self._top)
             top: Cell | None = self._top
             if self._hidden_before:
-                top = layout.built(pages, layout.cells_since(pages, self._top, self._hidden_before), stored.fanout)
+                top = selected(pages, self._top, Selection(self._hidden_before))
             if top is not None and self._marks:
                 before = layout.named(pages, top, sorted({run[0] for run in self._marks}))
                 after = {name: without_marked(cells, self._marks) for name, cells in before.items()}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.core.causality.cells import sync_cells
 from quorate.core.causality.dotted_version_vectors import context_of, sync
@@ -18,6 +18,9 @@ from quorate.core.pages.layout import Named, cells_in, is_paged, paged_in
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import Cell, Cells, Record, VersionVector
+
+SHORT_MERGE_STEPS: Final = 2
+"""A merge with more must not run in one turn of the event loop."""
 
 Trees = dict[bytes, Cell]
 """Type → the cell that stands for its tree."""
@@ -60,6 +63,21 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
         except StopIteration as end:
             merge: Merge = end.value
             return merge.record
+
+
+def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
+    """`synced` of two records that follow `base`. It costs only what `record` has changed. None: that is too much."""
+    if not is_paged(record) and not is_paged(result):
+        return sync(record, result)
+    old, new = [_Side(one.clock, layout.split(pages, one.cells, fanout)[1]) for one in (base, result)]
+    steps = merging(pages, record, result, Merge(result, (old, new), new.trees))
+    try:
+        for _ in range(SHORT_MERGE_STEPS + 1):
+            next(steps)
+    except StopIteration as end:
+        merge: Merge = end.value
+        return merge.record
+    return None
 
 
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:

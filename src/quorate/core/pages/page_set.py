@@ -6,7 +6,7 @@ So the id is also its checksum, and a copy from any node or cache is as good as 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -14,11 +14,16 @@ from xxhash import xxh3_128_digest
 
 from quorate.core.errors import StorageError
 from quorate.core.pages.rehearsal import Rehearsal
+from quorate.core.record_types import Cell
 
 Row = tuple[bytes, bytes, int, int, int]
 """(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
 that child's last key, the number of leaf rows below it, and their range of HLC times."""
 Rows = list[Row]
+Selected = tuple[Cell, Cell | None]
+"""The cells that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
+Selections = dict[tuple[bytes, Hashable], Selected]
+"""By type and `Selection`."""
 
 PAGES: Final = b"\xff\xff\xff"
 ID_BYTES: Final = 16
@@ -81,7 +86,9 @@ class PageSet:
         "made",
         "misses",
         "rehearsal",
+        "rehearses",
         "roots",
+        "selections",
         "shown",
         "sources",
     )
@@ -106,6 +113,10 @@ class PageSet:
         """While this is set, edits of a sorted set's order by score are only added to it (`long_edits`)."""
         self.rehearsal: Rehearsal | None = None
         """Of the write that is about to run."""
+        self.rehearses = False
+        """A long write of a register raises `Unrehearsed` if it has no rehearsal."""
+        self.selections: Selections | None = None
+        """Those that were made for this operation. None: it cannot wait for any, so each takes one step."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)

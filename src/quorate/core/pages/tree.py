@@ -10,7 +10,8 @@ Every function may raise `PagesMissing`.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from heapq import heappop, heappush
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -105,6 +106,35 @@ def written_since(pages: PageSet, root: bytes, time: int) -> Iterator[Row]:
             else:
                 below += [row[1] for row in rows if row[4] >= time]
         ids = below
+
+
+def leaves(pages: PageSet, root: bytes, after: bytes, is_wanted: Callable[[Row], bool]) -> Iterator[Rows]:
+    """The rows above `after` of each leaf, in order. Pages below a row that is not wanted are not read."""
+
+    def below(ids: list[bytes]) -> Iterator[Rows]:
+        for page, rows in zip(ids, pages.get_all(ids), strict=True):
+            if page[0] != LEAF:
+                yield from below([row[1] for row in rows if row[0] > after and is_wanted(row)])
+            elif rows[-1][0] > after:
+                yield [row for row in rows if row[0] > after]
+
+    return below([root] if root else [])
+
+
+def times_without(pages: PageSet, root: bytes, keys: Container[bytes]) -> list[int]:
+    """The oldest and the newest time of the rows that have other keys. There is at least one such row."""
+
+    def least(time_of: Callable[[Row], int]) -> int:
+        time, page, waiting = 0, root, list[tuple[int, int, bytes]]()
+        while page:
+            height = LEAF - page[0]
+            for row in pages.get(page):
+                if height or row[0] not in keys:
+                    heappush(waiting, (time_of(row), height, row[1] if height else EMPTY))
+            time, _, page = heappop(waiting)
+        return time
+
+    return [least(lambda row: row[3]), -least(lambda row: -row[4])]
 
 
 def differences(

@@ -6,20 +6,24 @@ lifetime exactly as if the commands had run alone.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
 
 from quorate.core.cells import COUNTER, EXPIRY, assigned_again
 from quorate.core.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
-from quorate.core.pages.members import Members, PagedMembers
+from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.core.pages.layout import CELL_BYTES, size_of
+from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.core.pages.page_set import PageSet
-from quorate.core.record import Cells, Record
+from quorate.core.record import Cell, Cells, Record
+from quorate.core.steps import Divided
 from quorate.core.store import GetResult, PutRequest, got
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.transactions.cell_list import CellList
+
+_READ_PER_STEP: Final = 2_048
 
 Trail = tuple[list[Change], "Trail"] | None
 """The latest changes, and those before them. It grows without being copied."""
@@ -67,7 +71,7 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
 
 def put_of(
     key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
-) -> PutRequest | None:
+) -> Divided[PutRequest | None]:
     """The put that changes `found` into the draft. None: there is nothing to write.
 
     `may_adopt`: it will not be stored as an intent. Raises `PagesMissing`, and `CallerError` if one put cannot hold it.
@@ -75,11 +79,14 @@ def put_of(
     after = got(draft.whole(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
-    expiry_ms = draft.expiry_ms
-    if long := _long_and_plain(draft):  # Looking up their members again would hold up the node.
-        return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *long, *_expiring(expiry_ms)))
+    expiry_ms, done = draft.expiry_ms, _recorded(draft)
+    if len(done) > CHANGES_PER_TURN_MAX:
+        yield
+        if _are_plain(done):  # Their members need not be looked up again.
+            return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiring(expiry_ms)))
+        yield
     if not draft.replaced:
-        changes = _edits(draft, _members(found, pages), _members(after, pages))
+        changes = yield from _edits(done, expiry_ms, _members(found, pages), _members(after, pages))
         if changes is not None:
             return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
         if expiry_ms == BUCKET:
@@ -87,13 +94,31 @@ def put_of(
     if after.collection is None:
         string = after.siblings[-1]
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
-    if may_adopt and draft.replaced and [change.action for change in _recorded(draft)] == [ADOPT]:
-        return PutRequest(*key, changes=(*DELETE, *_recorded(draft), *_expiring(expiry_ms)))
-    members = _members(after, pages)
+    if may_adopt and draft.replaced and len(done) == 1 and done[0].action == ADOPT:
+        return PutRequest(*key, changes=(*DELETE, *done, *_expiring(expiry_ms)))
+    assigned = yield from _assignments(_members(after, pages))
+    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
+
+
+def _assignments(members: Members) -> Divided[list[Change]]:
     if len(members) > CELLS_MAX:
         raise CallerError(f"a transaction changes at most {CELLS_MAX} members of one collection")
-    assigned = [Change(ASSIGN, name, value) for name, value in assigned_again(members.slice(0, len(members)))]
-    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
+    assigned: list[Change] = []
+    step, size_bytes = min(_READ_PER_STEP, members.chunk_members()), 0
+    for begin in range(0, len(members), step):
+        if begin:
+            yield
+        cells = members.slice(begin, begin + step)
+        size_bytes = _with_size(size_bytes, cells)
+        assigned += [Change(ASSIGN, name, value) for name, value in assigned_again(cells)]
+    return assigned
+
+
+def _with_size(size_bytes: int, cells: Iterable[Cell]) -> int:
+    size_bytes += size_of(cells)
+    if size_bytes > COLLECTION_READ_BYTES_MAX + CELL_BYTES * CELLS_MAX:
+        raise CallerError(TOO_MUCH)
+    return size_bytes
 
 
 def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
@@ -102,13 +127,10 @@ def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
     return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.cells)
 
 
-def _long_and_plain(draft: Draft) -> list[Change]:
-    """The recorded changes if they are many, each is of another member, and none depends on the value that it meets."""
-    changes = _recorded(draft)
-    if not CHANGES_PER_TURN_MAX < len(changes) <= CELLS_MAX:
-        return []
+def _are_plain(changes: list[Change]) -> bool:
+    """True if they fit into one put, each is of another member, and none depends on the value that it meets."""
     names = {change.name for change in changes if change.action in (ASSIGN, REMOVE) and not change.conditions}
-    return changes if len(names) == len(changes) else []
+    return len(names) == len(changes) <= CELLS_MAX
 
 
 def _recorded(draft: Draft) -> list[Change]:
@@ -121,22 +143,31 @@ def _recorded(draft: Draft) -> list[Change]:
     return changes
 
 
-def _edits(draft: Draft, before: Members, after: Members) -> list[Change] | None:
-    """The recorded changes of the value. None: they do not fit into one put, so the value is written whole."""
-    changes = _recorded(draft)
+def _edits(changes: list[Change], expiry_ms: int, before: Members, after: Members) -> Divided[list[Change] | None]:
+    """What the recorded `changes` come to. None: they do not fit into one put, so the value is written whole."""
     additions = [change for change in reversed(changes) if change.name == COUNTER]
     names = {change.name for change in changes} - {COUNTER}
-    if len(names) + len(additions) >= CHANGES_MAX:
+    if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_TURN_MAX:
         return None
-    if after:
-        ordered = sorted(names)
-        written = after.all_named(ordered)
-        if names and not any(written) and not any(before.all_named(ordered)):
-            # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
-            return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
-        return [_cell_change(cells, name) for name, cells in zip(ordered, written, strict=True)]
-    # On a node of an older release, an expiry beside additions would miss the number that they are added to.
-    return None if additions and draft.expiry_ms != BUCKET else additions
+    if not after:
+        # On a node of an older release, an expiry beside additions would miss the number that they are added to.
+        return None if additions and expiry_ms != BUCKET else additions
+    if len(names) > _READ_PER_STEP:
+        yield
+    ordered, edits, any_exists, size_bytes = sorted(names), list[Change](), False, 0
+    for begin in range(0, len(ordered), CHANGES_PER_TURN_MAX):
+        if begin:
+            yield
+        part = ordered[begin : begin + CHANGES_PER_TURN_MAX]
+        written = after.all_named(part)
+        if len(ordered) > len(part):  # A single part is bounded by its reader.
+            size_bytes = _with_size(size_bytes, [cell for cells in written for cell in cells])
+        any_exists = any_exists or any(written) or any(before.all_named(part))
+        edits += [_cell_change(cells, name) for name, cells in zip(part, written, strict=True)]
+    if names and not any_exists:
+        # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
+        return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
+    return edits
 
 
 def _cell_change(found: Cells, name: bytes) -> Change:

@@ -233,7 +233,11 @@ class _Batch:
         while True:
             workspace = self._workspace(reads, fetched)
             outcomes = await self._run_bodies(workspace)
-            if workspace.missing_keys or workspace.missing_listings or not workspace.lacks_pages():
+            if workspace.missing_keys or workspace.missing_listings:
+                return workspace, outcomes
+            for _ in workspace.preparing_writes():
+                await self._session.pause()
+            if not workspace.missing_pages:
                 return workspace, outcomes
             for missing in {one.pages.key: one for one in reversed(workspace.missing_pages)}.values():
                 failure = await steps.Wait[Failure | None](partial(self._session.store.fetch_pages, missing))

@@ -18,16 +18,18 @@ from quorate.core.causality.actor import make_actor
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
-from quorate.core.cells import EXPIRY
-from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts
+from quorate.core.cells import EXPIRY, value_cells
+from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.core.errors import StorageError
-from quorate.core.limits import PAGE_FANOUT
-from quorate.core.pages.layout import is_paged, roots_of
+from quorate.core.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
+from quorate.core.pages.layout import is_paged, joined, roots_of
+from quorate.core.pages.long_edits import built_in_steps
 from quorate.core.pages.long_writes import rehearsing
 from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record import Actor, Cell, Context, Record
 from quorate.core.register_values import RegisterValue
+from quorate.core.steps import Divided, finished
 from quorate.core.store import (
     Failure,
     GetRequest,
@@ -110,27 +112,33 @@ class Workspace:
 
     def writes(self) -> list[PutRequest]:
         """One put for each changed key, on condition that the key is still as it was read. Raises `CallerError`."""
-        return self._puts() if self._writes is None else self._writes
+        return finished(self._puts()) if self._writes is None else self._writes
 
-    def lacks_pages(self) -> bool:
-        """Ask when all commands have run. True if they, or their `writes`, need pages that have to be fetched."""
+    def preparing_writes(self) -> Divided[None]:
+        """The steps that work out the `writes`, when all commands have run. They may add to `missing_pages`."""
         try:
-            if self._pages and not self.missing_pages:
-                self._writes = self._puts()
+            if not self.missing_pages:
+                self._writes = yield from self._puts()
         except PagesMissing as missing:
             self.missing_pages.append(missing)
         except StorageError as error:
             raise Failed(_disk_failed(error)) from error
-        return bool(self.missing_pages)
 
-    def _puts(self) -> list[PutRequest]:
+    def _puts(self) -> Divided[list[PutRequest]]:
         puts: list[PutRequest] = []
         may_adopt = True  # Only one put can be the primary.
+        unpaused = 0
         for key, draft in self._drafts.items():
+            if not draft.written:
+                continue
+            if unpaused > CHANGES_PER_TURN_MAX:
+                unpaused = 0
+                yield
             found = self.reads[key]
-            if draft.written and (put := put_of(key, draft, found, self._now_ms, partial(self.pages, *key), may_adopt)):
+            if put := (yield from put_of(key, draft, found, self._now_ms, partial(self.pages, *key), may_adopt)):
                 may_adopt = may_adopt and not adopts(put.changes)
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
+                unpaused += 1 + len(put.changes)
         return puts
 
     def versions(self) -> dict[Key, Context]:
@@ -142,7 +150,26 @@ class Workspace:
         draft = self._drafts.get(key)
         return () if draft is None or draft.cell_list is None else draft.cell_list.cells
 
-    def rehearsing(self, request: PutRequest) -> Iterator[object]:
+    def preparing(self, request: PutRequest) -> Iterator[object]:
+        """The steps that keep the next put short, which must be `request`."""
+        key = (request.bucket, request.key)
+        draft = self._drafts.get(key)
+        if draft is not None and draft.cell_list is not None and len(draft.cell_list.cells) > PAGE_FANOUT**2:
+            names = edited_names(request)
+            if names and (is_long(request.changes) or not draft.cell_list.can_edit(request, names)):
+                yield from self._paging(key, draft)
+        if is_long(request.changes):
+            yield from self._rehearsing(request)
+
+    def _paging(self, key: Key, draft: Draft) -> Divided[None]:
+        record = draft.whole()
+        if record is not None and self._store.transactions() is not None:
+            values = value_cells(record.cells)
+            top = yield from built_in_steps(self.pages(*key), values, PAGE_FANOUT)
+            paged = Record(record.clock, record.siblings, joined(record.cells[: -len(values)], [top]))
+            self._drafts[key] = draft._replace(record=paged, cell_list=None, edits=0)
+
+    def _rehearsing(self, request: PutRequest) -> Iterator[object]:
         """The steps that work out a long write, which must be the next put (`core.pages.long_writes`)."""
         key = (request.bucket, request.key)
         if self._store.transactions() is None or isinstance(self._apply(GetRequest(*key)), Failure):

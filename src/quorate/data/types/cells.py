@@ -15,7 +15,6 @@ from quorate.core.cells import COUNTER, EXPIRY, value_of, values
 from quorate.core.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.core.errors import CallerError
 from quorate.core.limits import (
-    CELL_NAME_BYTES_MAX,
     CELLS_BYTES_MAX,
     CELLS_MAX,
     CHANGES_MAX,
@@ -27,7 +26,7 @@ from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.core.record_types import Cells, CellValue
 from quorate.core.store import Failure, GetResult, LifetimeRequest, PutRequest
 from quorate.data import built_trees, paged_reads, slices
-from quorate.data.keys import Key
+from quorate.data.keys import Key, check_cell_name
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
@@ -275,12 +274,6 @@ async def change(session: Session, key: Key, changes: Sequence[Change], expiry_m
         session.progress = "the change was done, but the lifetime may be the old one; do not repeat the change"
         await session.change_lifetime(LifetimeRequest(*key, expiry_ms))
     return result.outcomes[:-1]
-
-
-def check_cell_name(size: int) -> None:
-    """Raise `CallerError` if a field or member of this many bytes is too long."""
-    if size > CELL_NAME_BYTES_MAX:
-        raise CallerError(f"a field or member has at most {CELL_NAME_BYTES_MAX} bytes; this one has {size}")
 
 
 def _check_size(changes: Sequence[Change]) -> None:

@@ -9,7 +9,7 @@ from quorate.core.changes import ADDED
 from quorate.core.limits import CHANGES_PER_TURN_MAX
 from quorate.core.pages.members import Members
 from quorate.data import moves, slices
-from quorate.data.keys import Key
+from quorate.data.keys import Key, check_cell_name
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import algebra, cells, pops
@@ -52,7 +52,7 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Returns whether the source had the member."""
-    cells.check_cell_name(len(member))
+    check_cell_name(len(member))
     return await moves.run(session, source, target, lambda inside: _move(inside, source, target, member))
 
 

@@ -27,6 +27,7 @@ from quorate.core.limits import (
 from quorate.core.messages import Message, PagesAsk, PagesOffer, PagesPush, PagesReply, Status, WriteReply
 from quorate.core.pages.members import TOO_MUCH
 from quorate.core.pages.page_set import LEAF, PageSet, PagesMissing, children_in, id_of, rows_in
+from quorate.core.pages.selections import LongSelection
 from quorate.core.record_types import Record
 from quorate.core.store import Failure
 from quorate.node.fence import Fence
@@ -34,6 +35,7 @@ from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import answer, pause, run
 from quorate.node.ports import Ports
 from quorate.node.storage.pages import LongMerge, PageStore
+from quorate.node.storage.selections import Selector
 from quorate.node.view import ClusterView
 
 log: Final = logging.getLogger(__name__)
@@ -64,6 +66,7 @@ class PageTransfer:
         store.defer = self._defer
         store.fetch = self.fetch
         store.supply = self.supply
+        store.select = Selector(ports, store, self._read).select
         peers.dispatch.register({PagesOffer: self._on_offer})
         peers.dispatch.register({PagesPush: self._on_push, PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
 
@@ -240,10 +243,15 @@ class PageTransfer:
                 return found if ends else wanted
         return {}
 
-    # --- for readers, which store nothing ---
+    # --- for readers ---
 
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
-        run(self._read(missing.pages, missing.ids), reply)
+        if not isinstance(missing, LongSelection):
+            run(self._read(missing.pages, missing.ids), reply)
+        elif self._fence.reason:  # A selection is stored.
+            reply(Failure("unavailable", f"this node is fenced: {self._fence.reason}"))
+        else:
+            self._store.select(missing, reply)
 
     async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1

@@ -22,10 +22,9 @@ from msgspec.structs import replace
 
 from quorate.core import intents
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_events import Rules
-from quorate.core.causality.dotted_version_vectors import context_of, has_ended
+from quorate.core.causality.dotted_version_vectors import has_ended
 from quorate.core.causality.version_vectors import covers
-from quorate.core.changes import is_long
+from quorate.core.changes import long_write_ms
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.intents import Blocked
@@ -34,8 +33,9 @@ from quorate.core.messages import PagesPush, RegisterAccept, RegisterAsk, Regist
 from quorate.core.operations import FORGOTTEN
 from quorate.core.pages.layout import is_paged
 from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.rehearsal import Unrehearsed
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
-from quorate.core.record import Dot, Record
+from quorate.core.record import Actor, Dot, Record
 from quorate.core.record_types import NO_BALLOT, Ballot, Register
 from quorate.core.register_values import RegisterValue, Request, Result
 from quorate.core.registers import (
@@ -49,11 +49,11 @@ from quorate.core.registers import (
 )
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Delivery, Failure, FailureKind, PutRequest
-from quorate.core.transactions import COMMIT, RESERVE, WRITE, is_ordinary, needs_lasting_marks
+from quorate.core.transactions import APPLY, RESERVE, is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
-from quorate.node.serving.rehearsals import rehearse
+from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse
 from quorate.node.serving.request_outcomes import RequestOutcomes
 
 if TYPE_CHECKING:
@@ -124,6 +124,7 @@ class RegisterOperation:
         "_proposed",
         "_push",
         "_registers",
+        "_rehearsals",
         "_requests",
         "_results",
         "_sent",
@@ -170,6 +171,7 @@ class RegisterOperation:
         """Of a long write that was worked out in steps, until it is proposed."""
         self._push: PagesPush | None = None
         """Its new pages."""
+        self._rehearsals = 0
         coordinator.load.in_flight += 1
 
     def start(self) -> None:
@@ -208,8 +210,6 @@ class RegisterOperation:
         self._others = [member for member in others if coordinator.peers.connected(member)]
         if not is_majority(self._sides, [coordinator.ports.number, *self._others]):
             self._lack(others)
-        elif self._rehearses():
-            return
         elif self._goes_on():
             self._propose(self._held.register, decided=False)
         elif self._changes_nothing():
@@ -217,26 +217,33 @@ class RegisterOperation:
         else:
             self._prepare()
 
-    def _rehearses(self) -> bool:
-        """True if a long write is first worked out in steps. The operation then begins again."""
-        one, coordinator, held = self._requests[0], self._coordinator, self._held
-        request = one.request
-        if not isinstance(request, PutRequest) or not is_long(request.changes) or self._id or self._pages is not None:
-            return False
-        if coordinator.view.level < 2 or not (request.step is None or request.step.action in (WRITE, COMMIT)):
-            return False
-        if request.context is not None and request.context.clock != context_of(held.register).clock:
-            return False  # Its condition will probably fail.
-        self._pages = coordinator.storage.pages.of(self._key)
-        rules = Rules(self._bucket.ttl_ms, coordinator.view.level, linear=True)
-        rehearse(coordinator, self._pages, one, (held.register, held.marker), rules, self._on_rehearsed)
-        return True
+    def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
+        """Work out a long write in steps, and begin again. `minted`: as in `Rehearsal`."""
+        coordinator, one = self._coordinator, self._requests[0]
+        coordinator.peers.requests.close(self._id)
+        self._id, self._awaited = 0, []
+        if len(self._requests) > 1:  # A rehearsal is for one request, so the others wait again.
+            others, self._requests = self._requests[1:], [one]
+            for other in others:
+                other.hold()
+            coordinator.queues.resume(self._key, others)
+            self._begin()
+            return
+        self._pages, wanted.rehearsal.minted = pages, minted
+        self._rehearsals += 1
+        # The key is of no use until a committed intent is applied, so that must not time out.
+        is_committed = one.request.step is not None and one.request.step.action == APPLY
 
-    def _on_rehearsed(self, failure: Failure | None) -> None:
-        if failure is None:
+        def on_rehearsed(failure: Failure | None) -> None:
+            if failure is not None:
+                self._fail(failure.kind, failure.message)
+                return
+            if is_committed:
+                more_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, len(wanted.rehearsal.changes))
+                self._ends_ms = max(self._ends_ms, coordinator.ports.clock.monotonic_ms() + more_ms)
             self.start()
-        else:
-            self._fail(failure.kind, failure.message)
+
+        rehearse(coordinator, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
 
     def _changes_nothing(self) -> bool:
         """Would the requests change nothing, as far as this node knows? Then no promise is needed. A repeated write
@@ -249,7 +256,7 @@ class RegisterOperation:
         try:
             for request in requests:
                 _applied(value, request)
-        except (Overloaded, StorageError):
+        except (Overloaded, StorageError, Unrehearsed):
             return False
         return not value.changed
 
@@ -258,10 +265,12 @@ class RegisterOperation:
         events = OwnEvents(coordinator.storage.new_versions, base, self._held)
         ttl_ms, level = self._bucket.ttl_ms, coordinator.view.level
         pages, clock, fanout = self._pages, coordinator.ports.clock, coordinator.ports.options.page_fanout
-        if pages is not None and pages.rehearsal is not None and pages.rehearsal.builds_on(base):
+        if pages is not None and pages.rehearsal is not None:
             events.minted = pages.rehearsal.minted
         else:
             pages = coordinator.storage.pages.of(self._key) if self._may_meet_cells(base) else None
+        if pages is not None:  # Requests that were proposed together must stay together.
+            pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
         return RegisterValue(events.next, clock, self._key, base, ttl_ms, level, pages, fanout), events
 
     def _may_meet_cells(self, base: Record | None) -> bool:
@@ -426,7 +435,7 @@ class RegisterOperation:
         value, events = self._value_of(base)
         known = {} if base is None else base.clock
         done = [results for dot, results in self._proposed if covers(known, *dot)]
-        if not self._apply_all(value, done[0] if done else None):
+        if not self._apply_all(value, events, done[0] if done else None):
             return
         # Those who have promised a ballot have no vote until something is accepted under it.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
@@ -458,14 +467,17 @@ class RegisterOperation:
         else:
             self._accept(ballot, body, value.dot, events.marker)
 
-    def _apply_all(self, value: RegisterValue, done: list[Result | Blocked] | None) -> bool:
-        """Set the results, unless the requests are `done`, and store new pages. False: the operation has failed."""
-        pages = self._coordinator.storage.pages
+    def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
+        """Set the results, unless the requests are `done`, and store new pages. False: this attempt has ended."""
+        pages, marker = self._coordinator.storage.pages, events.marker
         try:
             self._results = done or [self._apply(value, one) for one in self._requests]
             record = value.record
             has_pages = is_paged(record) or bool(value.pages.shown)
             self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
+        except Unrehearsed as wanted:
+            self._rehearse(wanted, value.pages, 0 if events.marker == marker else events.marker)
+            return False
         except Overloaded as error:
             self._fail("overloaded", str(error))
             return False

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
@@ -30,6 +30,9 @@ from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit, PagesPush
 from quorate.core.pages.excerpts import Excerpt, RecordWrite
 from quorate.core.pages.layout import is_paged
+from quorate.core.pages.long_writes import adapts
+from quorate.core.pages.rehearsal import Rehearsal
+from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.node.serving.get_operation import GetOperation
@@ -37,14 +40,13 @@ from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
-from quorate.node.serving.rehearsals import rehearse
+from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
-_REHEARSALS_MAX: Final = 2
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
@@ -82,6 +84,7 @@ class CellOperation:
         self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
         self._done = done
         self._pages = coordinator.storage.pages.of(key)
+        self._pages.selections = {}
         self._push: PagesPush | None = None
         self._ends_ms = requests[0].ends_ms
         for one in requests:
@@ -143,7 +146,7 @@ class CellOperation:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
             return
         except (StorageError, CallerError) as error:
-            self._refuse(self._refusal(error))
+            self._on_error(error)
             return
         if record is None:
             if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
@@ -166,18 +169,24 @@ class CellOperation:
         return rules
 
     def _rehearses(self, found: Previous, rules: Rules) -> bool:
-        """True if the long write is first worked out in steps. The operation then starts again."""
-        rehearsal = self._pages.rehearsal
-        if self._held or rules.level < 2 or self._rehearsals == _REHEARSALS_MAX:
+        """True if the long write is first worked out in steps. The operation then starts again. Raises `Overloaded`."""
+        if self._held or rules.level < 2 or self._rehearsals == REHEARSALS_MAX:
             return False
-        if rehearsal is not None and rehearsal.builds_on(found[0]):
+        coordinator, pages, last = self._coordinator, self._pages, self._pages.rehearsal
+        record, marker, _ = found
+        new_versions, fanout = coordinator.storage.new_versions, coordinator.ports.options.page_fanout
+        actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
+        is_own = last is not None and last.event[0] == actor
+        if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
             return False
         self._rehearsals += 1
-        self._pages.rehearsal = None
-        rehearse(self._coordinator, self._pages, self._requests[0], (found[0], found[1]), rules, self._on_rehearsed)
+        event = (actor, new_versions.time_after(context_of(record).time), coordinator.ports.clock.wall_ms())
+        rehearsal = Rehearsal(record, self._changes[0], event, False)
+        rehearsal.minted = 0 if actor == marker else actor
+        rehearse(coordinator, pages, rehearsal, rules, self._requests[0], self._on_prepared)
         return True
 
-    def _on_rehearsed(self, failure: Failure | None) -> None:
+    def _on_prepared(self, failure: Failure | None) -> None:
         if failure is None:
             self.start()
         else:
@@ -199,11 +208,14 @@ class CellOperation:
         for one in refused:
             one.answer(failure)
 
-    def _refusal(self, error: StorageError | CallerError) -> Failure:
-        if isinstance(error, CallerError):
-            return Failure("caller", str(error))
-        self._coordinator.storage.pages.restore(error)
-        return Failure("unavailable", f"this node's disk failed: {error}")
+    def _on_error(self, error: StorageError | CallerError) -> None:
+        if isinstance(error, LongSelection):
+            select(self._coordinator, error, self._ends_ms, self._on_prepared)
+        elif isinstance(error, CallerError):
+            self._refuse(Failure("caller", str(error)))
+        else:
+            self._coordinator.storage.pages.restore(error)
+            self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _with(self, found: Previous, others: list[Record]) -> Previous:
         """What this node holds, merged with the records of others."""
@@ -329,17 +341,18 @@ class CellOperation:
             return None, 0
         view = self._coordinator.view
         first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
-        held, excerpt = self._held, None
-        records = [found[0] or first.sent, first.built_on, first.sent, *held]
+        known = self._with(found, [first.sent, *self._held])
+        records, excerpt = [known[0] or first.sent, first.built_on, first.sent, *self._held], None
+        shown = records
         if any(map(is_paged, records)):
             changes = [change for changes in self._changes for change in changes]
             excerpt = Excerpt(self._pages, records, changes, ACTOR_MAX, self._coordinator.ports.clock.wall_ms(), rules)
-            own, first.built_on, first.sent, *held = excerpt.records
-            found = (found[0] and own, found[1], found[2])
-        known = self._with(found, [first.sent, *held])
-        write, marker = self._begin_write(known, rules)
-        self._note(first.complete(write.cells, self._changes, held, rules))
-        record = write.result() if excerpt is None else excerpt.whole(write.cells.result(), known[0] or first.sent)
+            shown = excerpt.records
+        write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
+        first.built_on, first.sent = shown[1], shown[2]
+        self._note(first.complete(write.cells, self._changes, shown[3:], rules))
+        first.built_on, first.sent = records[1], records[2]  # This may run again, after a long selection.
+        record = write.result() if excerpt is None else excerpt.whole(write.cells.result(), shown[0])
         return self._with_stored_pages(record), marker
 
     def _note(self, replies: list[Reply]) -> bool:

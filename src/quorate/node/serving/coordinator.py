@@ -15,20 +15,19 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import EXPIRY, has_names
-from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change
+from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change, long_write_ms
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.limits import (
     BYTES_PER_MS_MIN,
-    CHANGES_PER_MS_MIN,
-    CHANGES_PER_TURN_MAX,
     RECORD_BYTES_MAX,
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
     SLOTS,
 )
 from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
+from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
@@ -58,6 +57,7 @@ from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
+from quorate.node.serving.rehearsals import select
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
 from quorate.node.serving.write_holds import WriteHolds
 from quorate.node.storage.new_versions import FirstRound
@@ -468,7 +468,7 @@ class Coordinator:
                 # The conversion may have passed this key already.
                 body = encode_record(settled(decode_record(body), "siblings", self.ports.clock.wall_ms()))
         except (CallerError, Overloaded, StorageError) as error:
-            reply(self.load.put_failed(_nothing_done(error)))
+            self._on_put_not_made(error, request, reply, timeout_ms)
             return
         put = BatchedPut(bucket, placement, plan, key, body, result, timeout_ms, strict, reply)
         put.previous_digest = previous_digest
@@ -495,6 +495,20 @@ class Coordinator:
         """The other replica that may change cells without reading first; 0: there is none."""
         first = self.peers.in_order(placement.replicas)[:1]
         return first[0] if first and first[0] != self.ports.number else 0
+
+    def _on_put_not_made(
+        self, error: CallerError | Overloaded | StorageError, request: PutRequest, reply: PutReply, timeout_ms: int
+    ) -> None:
+        if not isinstance(error, LongSelection):
+            reply(self.load.put_failed(_nothing_done(error)))
+            return
+        clock = self.ports.clock
+        ends_ms = clock.monotonic_ms() + timeout_ms
+
+        def again(failure: Failure | None) -> None:
+            self._put_caught_up(request, reply, failure or max(1, int(ends_ms - clock.monotonic_ms())))
+
+        select(self, error, ends_ms, again)
 
     def _put_caught_up(self, request: PutRequest, reply: PutReply, left_ms: int | Failure) -> None:
         if isinstance(left_ms, Failure):
@@ -622,8 +636,8 @@ class Coordinator:
             # Other nodes derive the age of a repeat from the time that is left, so all must assume the same limit.
             default_ms = REQUEST_TIMEOUT_DEFAULT_MS
         default_ms += size_bytes // BYTES_PER_MS_MIN
-        if changes > CHANGES_PER_TURN_MAX:
-            default_ms += changes // CHANGES_PER_MS_MIN
+        if changes:
+            default_ms = long_write_ms(default_ms, changes)
         return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def _refusal(self, name: str, replicas: int, n: int) -> Failure | None:

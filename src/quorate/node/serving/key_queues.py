@@ -129,12 +129,13 @@ class KeyQueues:
 
 
 def _together(waiting: list[WaitingRequest]) -> int:
-    """How many of the first requests one operation can do. A long write, or an adoption, is done alone."""
-    patches = 0
+    """How many of the first requests one short step can do. A long write, or an adoption, is done alone."""
+    patches = count = 0
     for place, one in enumerate(waiting):
         request = one.request
         if isinstance(request, PutRequest) and (changes := request.changes):
             patches += int(changes[0].action == PATCH)
-            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX:
+            count += len(changes)
+            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
                 return max(1, place)
     return len(waiting)

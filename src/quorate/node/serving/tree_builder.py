@@ -15,6 +15,7 @@ from quorate.core.errors import StorageError
 from quorate.core.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
 from quorate.core.messages import PagesOffer, Status
 from quorate.core.pages.adoption import BUILDERS
+from quorate.core.pages.layout import roots_of
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import Actor, Dot, VersionVector
 from quorate.node.peers.steps import answers, pause, run
@@ -45,8 +46,9 @@ class TreeBuilder:
         return _NewTree(coordinator, key, (actor, counter, coordinator.storage.new_versions.time_after(time)))
 
     def keep(self, pages: PageSet) -> None:
+        selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
         try:
-            for root in pages.roots:
+            for root in [*pages.roots, *selected]:
                 self._coordinator.storage.pages.keeps(pages.key, root)
         except StorageError:
             return  # The read that follows reports it.

@@ -27,14 +27,16 @@ from quorate.core.limits import (
     PAGES_PUSHED_MAX,
     PAGES_STAGED_MS,
 )
-from quorate.core.messages import FLAG_CHANGES_CELLS, Message, PagesPush
+from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS, Message, PagesPush
 from quorate.core.pages.layout import is_paged, may_be_paged, roots_of
-from quorate.core.pages.merge import Merge, merging, synced
-from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, children_in, id_of, page_key, rows_in
+from quorate.core.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
+from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, Selections, children_in, id_of, page_key, rows_in
 from quorate.core.pages.puts import as_contested
+from quorate.core.pages.selections import LongSelection
 from quorate.core.ports import Clock
 from quorate.core.record import Record, decode_record
 from quorate.core.steps import Wait
+from quorate.core.store import Failure
 from quorate.node.storage.commit_queue import CommitQueue
 
 log: Final = logging.getLogger(__name__)
@@ -43,11 +45,13 @@ _CACHED_PAGE_BYTES: Final = 300
 """What Python takes for an entry beside the page."""
 _URGENT: Final = 1 << 62
 """As `PageStore.written`: the collector should check the key's pages soon."""
-_SHORT_MERGE_STEPS: Final = 2
 _WAITS_MAX: Final = 4
 _MERGING: Final = -1
 _MERGED: Final = -2
 """The holders of the trees of a long merge that is under way, and of the last finished one."""
+SELECTING: Final = -3
+_SELECTED: Final = -4
+"""The same for selections."""
 
 
 class LongMerge(PagesMissing):
@@ -100,6 +104,8 @@ class PageStore:
         """Fetch the pages that a member's message needs, and deliver it again. The number is its age."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
         """`node.peers.page_transfer.PageTransfer.supply`"""
+        self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
+        """`node.storage.selections.Selector.select`"""
         self.own_record: Callable[[bytes], Record | None] = _no_record
         """The record into which those of peers are merged."""
         self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
@@ -107,6 +113,8 @@ class PageStore:
         self._merges: dict[bytes, Merge] = {}
         """Storage key → its last long merge."""
         self._merging: set[bytes] = set()
+        self._selections: dict[bytes, Selections] = {}
+        """Storage key → its last long selections."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key))
@@ -203,7 +211,7 @@ class PageStore:
             return False
         try:
             steps = merging(self.of(key), own, record, self._last_merge(key))
-            return next(islice(steps, _SHORT_MERGE_STEPS, None), None) is not None
+            return next(islice(steps, SHORT_MERGE_STEPS, None), None) is not None
         except PagesMissing:
             return False  # The merge itself restores the damaged page.
 
@@ -241,6 +249,17 @@ class PageStore:
         if key in self._merges and _MERGED not in self._holders(key):
             del self._merges[key]
         return self._merges.get(key)
+
+    def selections(self, key: bytes) -> Selections:
+        """A copy of those whose trees are still held."""
+        return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
+
+    def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
+        self._selections.pop(key, None)
+        self._selections[key] = selections
+        self.hold(key, _SELECTED, roots)
+        if len(self._selections) > PAGE_FETCHES_MAX:
+            del self._selections[next(iter(self._selections))]
 
     def defers(self, member: int, message: Message, age_ms: float, key: bytes, body: bytes) -> bool:
         """True if the record in `message` needs pages or a long merge. The message comes again when it is ready."""
@@ -375,4 +394,6 @@ class PageStore:
 
     def contested(self, key: bytes, merged: Record, flags: int) -> Record:
         """`merged` in the form that `core.quorum.second_round.told` needs for a write with these flags."""
-        return merged if flags & FLAG_CHANGES_CELLS or not is_paged(merged) else as_contested(self.of(key), merged)
+        if flags & FLAG_CHANGES_CELLS or not is_paged(merged):
+            return merged
+        return as_contested(self.of(key), merged, bool(flags & FLAG_KEEPS_CELLS))

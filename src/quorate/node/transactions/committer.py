@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.core import limits
-from quorate.core.changes import IF_UNCHANGED, Outcomes
+from quorate.core.changes import IF_UNCHANGED, Outcomes, long_write_ms
 from quorate.core.keyspace import bucket_name
 from quorate.core.record_types import Context, Intent, KeyName, Step
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
@@ -141,11 +141,15 @@ class Committer:
             reply(result)  # `recovery` finishes it.
             return
         done = isinstance(result, CommitResult) and result.done
-        # A client must not start large transactions faster than they are cleaned up.
-        replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX
+        # A client must not start large transactions faster than they are cleaned up. And its next request would time
+        # out behind a long write.
+        is_long = commit.changes_max > limits.CHANGES_PER_TURN_MAX
+        replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
             coordinator.ports.scheduler.call_soon(lambda: reply(result))
-        resolved = await send_to_all(coordinator, commit.prepared, Step(APPLY if done else DISCARD, intent.transaction))
+        timeout_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
+        step = Step(APPLY if done else DISCARD, intent.transaction)
+        resolved = await send_to_all(coordinator, commit.prepared, step, timeout_ms)
         if done and resolved:
             self._forget_later(intent)
         if not replies_first:
@@ -194,6 +198,8 @@ class _Commit:
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
         self.prepared: list[KeyName] = []
         """The keys that may have an intent."""
+        self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
+        """Of one intent."""
 
     async def prepare(self) -> CommitResult | Failure | None:
         """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""

@@ -20,13 +20,13 @@ def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
     return Wait(lambda resume: coordinator.put(request, resume))
 
 
-async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step) -> bool:
+async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
     """True if every key has taken the step. A key whose bucket has become always writable has no intent left."""
     keys = [key for key in keys if coordinator.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
         chunk = keys[at : at + FAN_OUT_REQUESTS_MAX]
-        answers = await together(send(coordinator, PutRequest(*key, step=step)) for key in chunk)
+        answers = await together(send(coordinator, PutRequest(*key, timeout_ms=timeout_ms, step=step)) for key in chunk)
         all_done = all_done and not any(isinstance(answer, Failure) for answer in answers)
     return all_done
 

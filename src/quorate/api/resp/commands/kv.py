@@ -33,7 +33,7 @@ from quorate.api.resp.pending_replies import PendingReply
 from quorate.api.resp.replies import bulk_header
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.causality.context import context_token, decode_context
-from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, writes_stream
+from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import stored_bucket
 from quorate.core.limits import REPLICAS_MAX
@@ -42,16 +42,16 @@ from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data import paged_reads
-from quorate.data.keys import condition_of_context, require_streams
+from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
-from quorate.data.typed_values import is_typed, siblings_of, typed_put
+from quorate.data.typed_values import is_typed, siblings_of
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 
 def session_for(pending: PendingReply) -> Session:
-    """For the pages of a value that the command was allowed to read."""
+    """For the steps of a command whose rights have been checked."""
     return Session(pending.connection.server.database)
 
 
@@ -62,7 +62,7 @@ class PendingKvGet(PendingReply):
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
             session = session_for(self)
             session.run(
-                paged_reads.as_one_value(session, (self.request.bucket, self.request.key), result), self.on_whole
+                paged_reads.as_typed_value(session, (self.request.bucket, self.request.key), result), self.on_whole
             )
         else:
             self.on_whole(result)
@@ -183,12 +183,19 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if limit[2] is not None:
             request = _as_repeat(connection, request, limit[0], limit[2])
         if request.content_type and is_typed(request.content_type):
-            # A node that does not serve cannot tell, and refuses the put as unavailable.
-            serialised = connection.store.bucket_properties(bucket).serialised or not connection.store.serves
-            request = typed_put(request, connection.server.clock.wall_ms(), serialised)
-            if writes_stream(request.changes) and connection.store.serves:
-                require_streams(connection.store, [(bucket, key)])
+            _put_typed(connection, request)
+            return
     put(connection, request)
+
+
+def _put_typed(connection: RespConnection, request: PutRequest) -> None:
+    pending = PendingKvPut(connection, connection.resp3)
+    pending.request = request
+    connection.pending.append(pending)
+    pending.hold(len(request.value))
+    session = session_for(pending)
+    session.store = connection.store
+    session.run(paged_reads.put_typed(session, request), pending.on_result)
 
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from collections.abc import Iterator
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from quorate.core.errors import CallerError
 from quorate.core.pages.members import Members
 from quorate.core.record_types import Cells, CellValue
+from quorate.core.steps import Divided
 from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
 
+_PER_STEP: Final = 1_024
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
@@ -43,35 +46,49 @@ class _Stream(msgspec.Struct, forbid_unknown_fields=True):
     groups: list[_Group] = []
 
 
-def document_of(cells: Cells) -> Any:
+def document_of(cells: Cells) -> Divided[Any]:
     """`cells`: all of a stream."""
     stream = Stream(Members(cells), 0)
     head = stream.head()
-    entries = [(_shown(entry_id), [_text(part) for part in fields]) for entry_id, fields in stream.entries()]
-    groups = [_shown_group(stream, name, group) for name, group in stream.groups()]
-    return msgspec.to_builtins(_Stream(entries, _shown(head.last), _shown(head.deleted_max), head.added, groups))
+    document = msgspec.to_builtins(_Stream([], _shown(head.last), _shown(head.deleted_max), head.added))
+    first = 0
+    while entries := stream.entries(first, limit=_PER_STEP):
+        document["entries"] += [(_shown(entry_id), [_text(part) for part in fields]) for entry_id, fields in entries]
+        first = entries[-1][0] + 1
+        if len(entries) == _PER_STEP:
+            yield
+    for name, group in stream.groups():
+        shown = yield from _shown_group(stream, name, group)
+        document["groups"].append(msgspec.to_builtins(shown))
+        if len(cells) > _PER_STEP:
+            yield
+    return document
 
 
-def _shown_group(stream: Stream, name: bytes, group: Group) -> _Group:
+def _shown_group(stream: Stream, name: bytes, group: Group) -> Divided[_Group]:
     consumers = [_Consumer(_text(one), times.seen_ms, _known(times.active_ms)) for one, times in stream.consumers(name)]
-    pending = [
-        _Pending(_shown(entry_id), _text(one.consumer), one.delivered_ms, one.deliveries)
-        for entry_id, one in stream.each_pending(name)
-    ]
+    pending = []
+    for entry_id, one in stream.each_pending(name):
+        pending.append(_Pending(_shown(entry_id), _text(one.consumer), one.delivered_ms, one.deliveries))
+        if not len(pending) % _PER_STEP:
+            yield
     return _Group(_text(name), _shown(group.last), _known(group.read), consumers, pending)
 
 
-def cells_of(document: Any) -> list[tuple[bytes, CellValue]]:
+def cells_of(document: Any) -> Divided[Iterator[tuple[bytes, CellValue]]]:
     """The names of the cells, without their type, and their values. Raises `CallerError`."""
     stream = Stream(Members(), 0)
     try:
-        _fill(stream, msgspec.convert(document, _Stream))
+        for count, _ in enumerate(_filling(stream, msgspec.convert(document, _Stream)), 1):
+            if not count % _PER_STEP:
+                yield
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
         raise CallerError(f"the value is not a valid stream: {error}") from None
-    return [(change.name[1:], change.value) for change in stream.changes() if change.value is not None]
+    return ((change.name[1:], change.value) for change in stream.changes() if change.value is not None)
 
 
-def _fill(stream: Stream, given: _Stream) -> None:
+def _filling(stream: Stream, given: _Stream) -> Iterator[None]:
+    """Yields after each entry, group, consumer and pending entry."""
     last = 0
     for text, fields in given.entries:
         entry_id = _id(text)
@@ -79,17 +96,21 @@ def _fill(stream: Stream, given: _Stream) -> None:
             raise CallerError("a stream's entries have ascending ids above 0-0, and fields and values in turn")
         stream.set_entry(entry_id, [_bytes(part) for part in fields])
         last = entry_id
+        yield
     deleted_max = _id(given.max_deleted_id)
     stream.set_head(Head(max(last, _id(given.last_id)), deleted_max, max(given.entries_added, len(given.entries))))
     for group in given.groups:
         name = _bytes(group.name)
         stream.set_group(name, Group(_id(group.last_id), _stored(group.entries_read)))
+        yield
         for consumer in group.consumers:
             stream.set_consumer(name, _bytes(consumer.name), Consumer(consumer.seen_ms, _stored(consumer.active_ms)))
+            yield
         for one in group.pending:
             if stream.consumer(name, _bytes(one.consumer)) is None:
                 raise CallerError("the consumer of a pending entry is not among the consumers of its group")
             stream.set_pending(name, _id(one.id), Pending(_bytes(one.consumer), one.delivered_ms, one.deliveries))
+            yield
 
 
 def _known(number: int) -> int | None:

@@ -1,0 +1,151 @@
+"""A *selection* is a tree with some cells of another: those that have not expired, or those that need marks.
+
+Finding them can take a walk over the whole collection. So a node does that in steps (`node.storage.selections`), while
+the read or write that needs the selection waits. After that, only the members that have changed are looked at again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.cells import unseen_cells
+from quorate.core.cells import amount_in
+from quorate.core.pages import tree
+from quorate.core.pages.layout import Named, cells_in, paged_in
+from quorate.core.pages.long_edits import LongEdit, scattered_per_step
+from quorate.core.pages.page_set import PageSet, PagesMissing, Row, Rows, Selected
+from quorate.core.record_types import Actor, Cell, Cells, Dot
+
+_NEVER: Final = 1 << 64
+_BYTES_PER_STEP: Final = 1 << 18
+BEING_SELECTED: Final = "nothing was done yet: this write needs a pass over the whole collection; repeat it"
+"""The refusal of a write whose selection is not ready in time. The pass continues."""
+
+
+class Selection(NamedTuple):
+    """The cells with since ≤ HLC time < before."""
+
+    since: int = 0
+    before: int = _NEVER
+    sums_beside: Actor = 0
+    """If it is set: instead, all cells of the members that have a sum of another actor. This tree has no order."""
+    seen: tuple[Dot, ...] | None = None
+    """With `sums_beside`: also the members with a cell that this clock does not cover."""
+
+    def may_be_below(self, row: Row) -> bool:
+        return row[4] >= self.since and row[3] < self.before
+
+    def has(self, cell: Cell) -> bool:
+        return self.since <= cell.time < self.before
+
+    def cells(self, row: Row | None) -> Cells:
+        cells = cells_in(row) if row is not None and self.may_be_below(row) else ()
+        if not self.sums_beside:
+            return tuple(filter(self.has, cells))
+        for cell in cells:
+            if cell.actor != self.sums_beside and amount_in(cell.value) is not None:
+                return cells
+        return cells if self.seen is not None and unseen_cells(cells, dict(self.seen)) else ()
+
+
+class LongSelection(PagesMissing):
+    """The operation can be repeated when the selection from `top` is in `pages.selections`."""
+
+    def __init__(self, pages: PageSet, top: Cell, selection: Selection) -> None:
+        super().__init__(pages, ())
+        self.top = top
+        self.selection = selection
+
+
+def selected(pages: PageSet, top: Cell, selection: Selection) -> Cell | None:
+    """The cell that stands for the selection. None: it is empty. Raises `LongSelection`, `PagesMissing`."""
+    earlier = (pages.selections or {}).get((top.name, selection))
+    if earlier is not None and earlier[0] == top:
+        return earlier[1]
+    may_wait = pages.selections is not None and paged_in(top).root not in pages.made
+    if not may_wait:
+        earlier = None
+    elif not _is_short(pages, top, selection, earlier):
+        raise LongSelection(pages, top, selection)
+    edit = LongEdit(pages, None if earlier is None else earlier[1], paged_in(top).fanout)
+    for step in selecting(pages, top, selection, None if earlier is None else earlier[0], edit):
+        if step is not None:
+            raise step
+    return edit.top
+
+
+def of_foreign_sums(top: Cell, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
+    """It is the same for all actors without sums here, because each attempt at a write may have a new one."""
+    has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
+    return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
+
+
+def foreign_sums(top: Cell, actor: Actor) -> int:
+    """How many sums other actors have in this tree."""
+    return sum([sums for other, _, sums in paged_in(top).writers if other != actor])
+
+
+def _is_short(pages: PageSet, top: Cell, selection: Selection, earlier: Selected | None) -> bool:
+    paged = paged_in(top)
+    if earlier is None:
+        leaves = tree.leaves(pages, paged.root, tree.EMPTY, selection.may_be_below)
+        return next(islice(leaves, 1 + paged.fanout // 8, None), None) is None
+    try:
+        pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
+        return next(islice(pairs, scattered_per_step(paged.fanout), None), None) is None
+    except PagesMissing:
+        return False  # The earlier tree is gone.
+
+
+def selecting(
+    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, edit: LongEdit
+) -> Generator[PagesMissing | None, None, None]:
+    """The steps that make `edit`, which has the selection from `source`, that from `top`.
+
+    A step that lacks pages of `top` or `source` yields the error, and is repeated.
+    """
+    after = tree.EMPTY
+    while True:
+        try:
+            pairs = _next_rows(pages, top, selection, source, after)
+        except PagesMissing as missing:
+            yield missing
+            continue
+        if not pairs:
+            break
+        old: Named = {}
+        new: Named = {}
+        for after, one, other in pairs:
+            before, now = selection.cells(one), selection.cells(other)
+            if before != now:
+                old[after], new[after] = before, now
+        for _ in edit.change(old, new):
+            if selection.sums_beside:
+                edit.backlog.clear()
+            yield None
+    for _ in edit.settle():
+        yield None
+
+
+def _next_rows(
+    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, after: bytes
+) -> list[tuple[bytes, Row | None, Row | None]]:
+    """For one step: names above `after`, with their rows in `source` and in `top`."""
+    paged = paged_in(top)
+    if source is None:
+        leaves = islice(tree.leaves(pages, paged.root, after, selection.may_be_below), paged.fanout)
+        return [(row[0], None, row) for rows in _one_step(leaves) for row in rows]
+    pairs = islice(tree.differences(pages, paged_in(source).root, paged.root, after), scattered_per_step(paged.fanout))
+    return [(row[0], one, other) for one, other in pairs if (row := one or other)]
+
+
+def _one_step(leaves: Iterator[Rows]) -> Iterator[Rows]:
+    size_bytes = 0
+    for rows in leaves:
+        yield rows
+        size_bytes += sum([len(row[0]) + len(row[1]) for row in rows])
+        if size_bytes > _BYTES_PER_STEP:
+            return

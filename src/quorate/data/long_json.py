@@ -1,0 +1,96 @@
+"""JSON of several megabytes, in steps between which other requests run. The results equal those of `json`."""
+
+from __future__ import annotations
+
+import json
+import re
+from math import inf
+from typing import Any, Final
+
+import msgspec
+
+from quorate.core.steps import Divided
+
+_CHARACTERS_PER_STEP: Final = 1 << 14
+_SHORT_BYTES: Final = 1 << 18
+"""The C code of `json` handles this much in one step."""
+_FRAGMENTS_PER_STEP: Final = 1 << 13
+_encode: Final = msgspec.json.Encoder().encode
+_fragments: Final = json.JSONEncoder(separators=(",", ":")).iterencode
+_decode_at: Final = json.JSONDecoder().raw_decode
+_VISIBLE: Final = re.compile(r"[^ \t\n\r]")
+
+
+def encoded(document: Any) -> Divided[bytes]:
+    try:
+        return _encode(document)  # It is fast enough for one step, but refuses lone surrogates.
+    except UnicodeEncodeError:
+        pass
+    parts: list[bytes] = []
+    waiting, size = list[str](), 0
+    for fragment in _fragments(document):
+        waiting.append(fragment)
+        size += len(fragment)
+        if len(waiting) == _FRAGMENTS_PER_STEP or size > _SHORT_BYTES:
+            parts.append("".join(waiting).encode())
+            waiting, size = [], 0
+            yield
+    return b"".join([*parts, "".join(waiting).encode()])
+
+
+def decoded(data: bytes, items_max: int) -> Divided[Any]:
+    """If it is an array or object of more than `items_max` items, the rest may be left out.
+
+    Raises `ValueError`, `RecursionError`.
+    """
+    if len(data) <= _SHORT_BYTES:
+        return json.loads(data)
+    text = data.decode(json.detect_encoding(data), "surrogatepass")
+    at = _next_visible(text, 0)
+    if not text.startswith(("[", "{"), at):
+        return json.loads(text)
+    document, at = yield from _container(text, at, items_max)
+    if len(document) <= items_max and _next_visible(text, at) < len(text):
+        raise json.JSONDecodeError("Extra data", text, at)
+    return document
+
+
+def _container(text: str, at: int, items_max: float = inf) -> Divided[tuple[Any, int]]:
+    """The array or object at `at`, and its end. An array in an array is one item, such as an entry of a stream."""
+    is_object = text[at] == "{"
+    found: Any = {} if is_object else []
+    closing, nested = ("}", ("{", "[")) if is_object else ("]", ("{",))
+    at = paused_at = _next_visible(text, at + 1)
+    if text.startswith(closing, at):
+        return found, at + 1
+    name = None
+    while len(found) <= items_max:
+        if is_object:
+            if not text.startswith('"', at):
+                raise json.JSONDecodeError("Expecting property name enclosed in double quotes", text, at)
+            name, at = _decode_at(text, at)
+            at = _after(":", text, _next_visible(text, at))
+        item, at = (yield from _container(text, at)) if text.startswith(nested, at) else _decode_at(text, at)
+        if is_object:
+            found[name] = item
+        else:
+            found.append(item)
+        at = _next_visible(text, at)
+        if text.startswith(closing, at):
+            return found, at + 1
+        at = _after(",", text, at)
+        if at - paused_at > _CHARACTERS_PER_STEP:
+            paused_at = at
+            yield
+    return found, at
+
+
+def _after(delimiter: str, text: str, at: int) -> int:
+    if not text.startswith(delimiter, at):
+        raise json.JSONDecodeError(f"Expecting '{delimiter}' delimiter", text, at)
+    return _next_visible(text, at + 1)
+
+
+def _next_visible(text: str, at: int) -> int:
+    found = _VISIBLE.search(text, at)
+    return len(text) if found is None else found.start()

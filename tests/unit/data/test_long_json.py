@@ -1,0 +1,42 @@
+"""JSON in steps gives what `json` gives."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from unittest.mock import patch
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.core.steps import finished
+from quorate.data import long_json
+
+texts = st.text('a"\\,]}é\udcff', max_size=3)
+documents = st.recursive(
+    texts | st.integers() | st.none(), lambda inner: st.lists(inner) | st.dictionaries(texts, inner), max_leaves=8
+)
+
+
+def outcome(decode: Any, data: bytes) -> Any:
+    try:
+        return decode(data)
+    except ValueError:
+        return ValueError
+
+
+@given(documents, st.sampled_from([None, 1]), st.integers(0, 30), st.sampled_from([b"", b",", b"]", b'"', b":", b" 1"]))
+def test_valid_and_damaged_text_is_read_as_by_json(document: Any, indent: int | None, at: int, damage: bytes):
+    data = json.dumps(document, indent=indent).encode()
+    with patch.object(long_json, "_SHORT_BYTES", 0):
+        assert json.loads(finished(long_json.encoded(document))) == document
+        for given_data in (data, data[:at] + damage + data[at + 1 :], data + damage, data.decode().encode("utf-16")):
+            in_steps = outcome(lambda one: finished(long_json.decoded(one, 100)), given_data)
+            assert in_steps == outcome(json.loads, given_data)
+
+
+def test_long_text_takes_many_steps_unless_it_has_too_many_items():
+    document = {"entries": [[str(number), ["\udcff" * 20]] for number in range(3_000)]}
+    assert len(list(long_json.encoded(document))) > 1
+    assert len(list(long_json.decoded(json.dumps(document).encode(), 10))) > 10
+    assert finished(long_json.decoded(json.dumps([0] * 200_000).encode(), 10)) == [0] * 11
