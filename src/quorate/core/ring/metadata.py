@@ -77,7 +77,9 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """From feature level 2, and not encoded until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
     """From feature level 2, and not encoded until an index is created."""
-    used_switching: dict[BucketOrAll, Count] | msgspec.UnsetType = msgspec.UNSET
+    used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )
     """Not encoded while it is empty. It needs no feature level: older programs ignore it, and a ring that they propose
     lacks it, which only makes the switch begin again."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
@@ -183,6 +185,8 @@ def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
     """`metadata` for consensus. Raises `CallerError` if it is too large."""
     if len(metadata.buckets.buckets) > BUCKETS_MAX:
         raise CallerError(f"{BUCKETS_MAX} buckets have properties of their own, and there may be no more")
+    if len(metadata.switching) > BUCKETS_MAX:
+        raise CallerError("too many buckets are changing conflicts; try again later")
     body = msgspec.msgpack.encode(metadata)
     if len(body) > RING_BYTES_MAX:
         raise CallerError(f"ring and bucket properties would take {len(body)} bytes; the limit is {RING_BYTES_MAX}")
