@@ -14,13 +14,15 @@ import argparse
 import asyncio
 import os
 import sys
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 from typing import Any
 
 import uvloop
-from local_nodes import Nodes, say
-from removal_probe import MIB, cluster_cpu_s, collected, disk_bytes, short_grace_cluster
+from local_nodes import Nodes, running, say
+from removal_probe import GRACE_S, MIB, cluster_cpu_s, collected, disk_bytes
 
 import quorate.aio
 
@@ -40,7 +42,10 @@ def main() -> int:
     count = options.megabytes * 1_000_000 // options.value_bytes
     doomed = [index for index in range(count) if index % 10]
     allowed_bytes = 2 * (count - len(doomed)) * options.value_bytes + 64 * MIB
-    with short_grace_cluster(options.nodes) as nodes:
+    with (
+        tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder,
+        running(Path(folder, "data"), options.nodes, grace_s=GRACE_S) as nodes,
+    ):
         idle_share = cpu_of(nodes, lambda: time.sleep(IDLE_S)) / IDLE_S
         write_s = for_each(nodes, range(count), lambda bucket, key: bucket.put(key, os.urandom(options.value_bytes)))
         say(f"wrote {count:,} keys: {disk_bytes(nodes) / MIB:.0f} MiB, {1e6 * write_s / count:.1f} µs for each")

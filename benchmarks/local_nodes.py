@@ -31,6 +31,8 @@ class Nodes:
     def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None) -> None:
         self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s)
         self.members = self.plan.cluster.ring.members
+        self.options: list[str] = []
+        """More options for `quorate start`."""
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def start(self, *numbers: int) -> None:
@@ -38,9 +40,10 @@ class Nodes:
         numbers = numbers or tuple(member.number for member in self.members)
         for number in numbers:
             member = self.members[number - 1]
+            command = [*self.plan.start_command(member), *self.options]
             with (self.plan.path / f"{member.name}.log").open("ab") as log:
                 self._processes[number] = subprocess.Popen(
-                    self.plan.start_command(member), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
                 )
         for number in numbers:
             self._wait_ready(self._processes[number])
@@ -145,9 +148,9 @@ def is_free(port: int) -> bool:
 
 
 @contextmanager
-def running(path: Path, count: int = 5, engine: str = "rocksdb") -> Iterator[Nodes]:
+def running(path: Path, count: int = 5, engine: str = "rocksdb", grace_s: int | None = None) -> Iterator[Nodes]:
     """A running cluster, taken down at the end."""
-    nodes = Nodes(path, count, engine)
+    nodes = Nodes(path, count, engine, grace_s)
     try:
         nodes.start()
         nodes.wait_connected()

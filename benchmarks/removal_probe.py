@@ -1,11 +1,8 @@
-"""What the benchmarks of removal share: a cluster with a short `grace`, and measurements of its nodes."""
+"""What the benchmarks of removal share: a short `grace`, and measurements of the nodes."""
 
 from __future__ import annotations
 
 import subprocess
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,18 +10,6 @@ from local_nodes import Nodes, cpu_s
 
 GRACE_S = 5
 MIB = 1 << 20
-
-
-@contextmanager
-def short_grace_cluster(count: int) -> Iterator[Nodes]:
-    with tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder:
-        nodes = Nodes(Path(folder) / "data", count, "rocksdb", grace_s=GRACE_S)
-        try:
-            nodes.start()
-            nodes.wait_connected()
-            yield nodes
-        finally:
-            nodes.close()
 
 
 def disk_bytes(nodes: Nodes, number: int = 1) -> int:

@@ -19,13 +19,14 @@ import importlib
 import itertools
 import json
 import os
+import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
 import uvloop
-from local_nodes import Nodes, say
-from removal_probe import MIB, cluster_cpu_s, disk_bytes, report, resident_bytes, short_grace_cluster
+from local_nodes import Nodes, running, say
+from removal_probe import GRACE_S, MIB, cluster_cpu_s, disk_bytes, report, resident_bytes
 
 import quorate.aio
 from quorate.core.errors import QuorateError
@@ -87,7 +88,10 @@ def main() -> None:
     options = parser.parse_args()
     figures = importlib.import_module("matplotlib.figure") if options.plot else None
     gc.disable()  # With many puts in flight, collections would slow the generator so much that it never caught up.
-    with short_grace_cluster(options.nodes) as nodes:
+    with (
+        tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder,
+        running(Path(folder, "data"), options.nodes, grace_s=GRACE_S) as nodes,
+    ):
         samples = uvloop.run(soak(nodes, options))
     if options.json:
         options.json.write_text(json.dumps(samples))
