@@ -125,7 +125,7 @@ def restore_command(
     if empty or replace or hold_writes:
         restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
     document = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
-    show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, _print)
+    show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, partial(_print, not source))
 
 
 def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tuple[bytes, bytes]:
@@ -343,7 +343,7 @@ def _with_pages(
     yield batch.command(Safety.ONCE)
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print(is_whole: bool, document: dict[str, Any]) -> None:
     click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
     if document["deleted_since"]:
         click.echo(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
@@ -357,5 +357,5 @@ def _print(document: dict[str, Any]) -> None:
         click.echo(f"{document['too_large']} records are too large to be restored")
     if document["users"]:
         show_line(f"added users: {', '.join(document['users'])}")
-    elif not document["has_users"]:
+    elif is_whole and not document["has_users"]:
         show_line("This cluster has no users. Add them with `quorate user set`.")
