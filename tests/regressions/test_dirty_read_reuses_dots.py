@@ -41,7 +41,7 @@ def values(replies: list[object]) -> list[bytes]:
 @pytest.mark.parametrize("others_gone", [False, True])
 def test_what_a_get_shows_survives_a_kill_in_the_same_turn(others_gone: bool) -> None:
     cluster = SmallCluster(3)
-    (first,) = put(cluster, b"first", None, 3)
+    (first,) = put(cluster, b"first", None, 1)  # The next put with w=1 then needs no answer from a peer to begin.
     assert isinstance(first, PutResult)
     if others_gone:
         for one, other in ((1, 2), (1, 3)):

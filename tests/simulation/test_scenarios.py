@@ -315,7 +315,7 @@ def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() ->
     links = story.cluster.network.links
     links[1, 2].loss = links[1, 3].loss = 1.0
     story.put(1, b"k", b"only here", w=1)
-    story.passes(50)
+    story.passes(250)  # The put first waits for an answer from a peer.
     for other in (2, 3):
         links[1, other].loss = 0.0
         links[other, 1].set_delay(400.0, 0.1)

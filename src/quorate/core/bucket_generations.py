@@ -26,15 +26,13 @@ from msgspec.structs import replace
 
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, bucket_generation_of, bucket_name, stored_bucket
-from quorate.core.ranges import Bucket, BucketOrAll, Count, Numbers
+from quorate.core.ranges import Bucket, Count
 
 BUCKET_GENERATIONS_LEVEL: Final = 2
-LATE_WRITES_LEVEL: Final = 3
 FREEING_LEVEL: Final = 3
 ENTRIES_MAX: Final = 20_000
 """Buckets that were deleted or loaded on their own, and have not been freed."""
 FREED_TOGETHER_MAX: Final = 128
-RETIRED_NOTED_MAX: Final = 16
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
 
 
@@ -48,16 +46,6 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     """The ring version of the last change."""
 
 
-class Missed(msgspec.Struct, frozen=True, array_like=True):
-    """Some members were out of reach when a bucket's live bucket generation changed (`core.late_writes`)."""
-
-    time: Count
-    """The HLC time of the change."""
-    members: Numbers
-    retired: Annotated[list[Count], Meta(max_length=RETIRED_NOTED_MAX)]
-    """The bucket generations that they may take for the live one."""
-
-
 class BucketGenerations(msgspec.Struct, frozen=True):
     """In the changes, `version` is that of the ring which they lead to, and `ALL_BUCKETS` names every bucket. They
     raise `CallerError`."""
@@ -68,10 +56,8 @@ class BucketGenerations(msgspec.Struct, frozen=True):
     """The ring version of the last change."""
     swapped: Count = 0
     """The ring version of the last swap or rollback."""
-    missed: Annotated[dict[BucketOrAll, Missed], Meta(max_length=2 * ENTRIES_MAX)] | UnsetType = UNSET
-    """By bucket; `ALL_BUCKETS` for the others that have no entry. This and the following are from feature level 3."""
     closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
-    """Buckets whose entries are about to be freed. Writes to them wait."""
+    """Buckets whose entries are about to be freed. Writes to them wait. This and the following are from level 3."""
     closed_at: Count | UnsetType = UNSET
     """The ring version that closed them."""
     freed: Count | UnsetType = UNSET
@@ -103,11 +89,6 @@ class BucketGenerations(msgspec.Struct, frozen=True):
 
     def is_closed(self, stored: bytes) -> bool:
         return self.closed is not UNSET and bucket_name(stored) in self.closed
-
-    def missed_of(self, name: bytes) -> Missed | None:
-        if not self.missed:
-            return None
-        return self.missed.get(name) or (None if name in self.buckets else self.missed.get(ALL_BUCKETS))
 
     def keeps_several(self, name: bytes) -> bool:
         """True if the bucket has a previous or a staged bucket generation."""
@@ -181,16 +162,6 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         found = self._with(later(ALL_BUCKETS), entries, version)
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
 
-    def missed_by(self, members: list[int], time: int, before: BucketGenerations) -> BucketGenerations:
-        """Note that `members` were out of reach at `time`, when this table followed `before`."""
-        missed = dict(self.missed or {})
-        for name in (ALL_BUCKETS, *self.buckets, *before.buckets, *(before.missed or ())):
-            was, live, earlier = before.entry(name).live, self.entry(name).live, before.missed_of(name)
-            if was != live:
-                retired = [one for one in (*(earlier.retired if earlier else ()), was) if one != live]
-                missed[name] = Missed(time, members, retired[-RETIRED_NOTED_MAX:])
-        return replace(self, missed=_bounded(missed))
-
     def with_closed(self, names: list[bytes], version: int) -> BucketGenerations:
         return replace(self, closed=names, closed_at=version)
 
@@ -199,7 +170,6 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         return replace(
             self,
             buckets={name: entry for name, entry in self.buckets.items() if name not in names},
-            missed={name: one for name, one in (self.missed or {}).items() if name not in names} or UNSET,
             closed=UNSET,
             closed_at=UNSET,
             freed=self.closed_at if names else self.freed,
@@ -220,19 +190,8 @@ class BucketGenerations(msgspec.Struct, frozen=True):
                 f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names. "
                 f"From feature level {FREEING_LEVEL}, empty ones stop counting while all members are up"
             )
-        missed = {
-            name: one
-            for name in ([*self.missed, *buckets] if self.missed else [])
-            if buckets.get(name, shared).live == self.entry(name).live and (one := self.missed_of(name)) is not None
-        }
         closed = [name for name in self.closed or () if buckets.get(name) == self.entry(name)]
-        return replace(
-            self, shared=shared, buckets=buckets, changed=version, missed=_bounded(missed), closed=closed or UNSET
-        )
-
-
-def _bounded(missed: dict[bytes, Missed]) -> dict[bytes, Missed] | UnsetType:
-    return dict(list(missed.items())[: 2 * ENTRIES_MAX]) or UNSET
+        return replace(self, shared=shared, buckets=buckets, changed=version, closed=closed or UNSET)
 
 
 UNUSED: Final = BucketGenerations()

@@ -1,40 +1,90 @@
-"""Late writes: those that a cut-off member accepts in a bucket generation which the others have already retired.
+"""Late writes: those that a cut-off member acknowledges in a bucket generation which the others have already retired.
 
-A bucket is not deleted or replaced while the members out of reach could meet its `w` (`could_acknowledge`). But a
-request may ask for a lower `w`. Such a write leaves a hint for each replica that it missed. When the member learns of
-the change, it copies the part of each hint that it wrote afterwards into the live bucket generation (`written_late`).
+One node alone must accept a write with w=1, and the others cannot tell that node from one that is down. So a bucket may
+be deleted or replaced while one member of a region is away, and that member rescues its own late writes:
 
-No message orders these writes and the change, so their times do. The command takes `CLOCKS_APART_MS` before and after
-the time of the change. Late writes count as concurrent with the keys that are live now, and replace none of them.
+1. A write with w=1 needs a recent answer from another member of the region, the *contact*. The command replies only
+   when contacts from before the change have run out, so a write with contact began before that reply.
+2. A write without contact is *lone*. It is stored together with a `Span`, and under a new actor, so that partial sums
+   and HyperLogLogs hold only lone additions (`node.storage.lone_spans`).
+3. With its next contact, the member copies the lone writes from retired bucket generations into the live ones
+   (`node.healing.late_writes`). They count as concurrent with the keys there, and replace none.
 
-A partial sum or a HyperLogLog that began before the change holds deleted and late additions in one value. It is not
-copied, and the member reports its key.
+It leaves out a span that provably ended before the change. That compares two durations, each measured on one machine,
+so clocks need not agree. Without proof the writes stay, as they would after a DEL that could not see them.
 
-Rejected: refusing writes without a recent message from a majority (one node alone must accept a write with w=1).
+Two members that are away could acknowledge writes together, so the command is then refused (`could_acknowledge`).
+
+Rejected: comparing times of day (a slow clock loses writes); taking a refused connection as proof that a member is
+stopped (it can start again while it is still cut off).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.bucket_generations import Missed
-from quorate.core.causality.actor import member_of
+from quorate.core.causality.actor import member_of, memberless_actor
 from quorate.core.causality.cells import place_of
-from quorate.core.cells import HYPERLOGLOG, MARK, amount_in
+from quorate.core.cells import MARK
 from quorate.core.pages import layout
 from quorate.core.pages.page_set import PageSet
-from quorate.core.record_types import Actor, Cell, Cells, Lifetime, Record
-from quorate.core.sums import counting_marks, run_of, without_marked
+from quorate.core.record_types import Actor, Cells, Record
+from quorate.core.sums import counting_marks, without_marked
 
-CLOCKS_APART_MS: Final = 400
-"""With clocks that differ by less, each write before the command goes, and each write after its reply stays."""
-_EPOCH_BITS: Final = 48
-_NO_MEMBER: Final = 0x7FFF
-"""The member in the actors of copied writes. No cluster has had so many."""
+LATE_WRITES_LEVEL: Final = 3
+CONTACT_MS: Final = 700
+"""How long an answer counts as contact, from the moment of asking."""
+REPLY_DELAY_MS: Final = 800
+"""How long a command waits after the change if a member is away."""
+SPAN_MS: Final = 200
+SPANS_MAX: Final = 64
+_DRIFT: Final = 0.001
+"""By how much the rates of two clocks may differ."""
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True):
+    """A time in which a member began lone writes."""
+
+    first_actor: int
+    first_time: int
+    """Its events have at least this actor and this HLC time."""
+    ring_version: int
+    staged: list[int]
+    """The bucket generations that were staged. Their rows must not become live."""
+    ends_monotonic_ms: float
+    ends_wall_ms: int
+
+    def is_before(self, change_age_ms: float, monotonic_ms: float, wall_ms: int) -> bool:
+        """True if it ended before the reply to a change that is at most `change_age_ms` old.
+
+        The wall clock can jump, and the monotonic one begins anew after a reboot. So both have to show this.
+        """
+        age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
+        return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
+
+
+def joined(spans: Sequence[Span]) -> Span:
+    """One span that covers these, which are in the order of their beginnings."""
+    return replace(
+        spans[-1],
+        first_actor=min(one.first_actor for one in spans),
+        first_time=min(one.first_time for one in spans),
+        ring_version=min(one.ring_version for one in spans),
+        staged=sorted(set(spans[0].staged).intersection(*[one.staged for one in spans])),
+    )
+
+
+def thinned(spans: list[Span]) -> list[Span]:
+    """If there are too many, join the two neighbours that are shortest together."""
+    if len(spans) <= SPANS_MAX:
+        return spans
+    at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
+    return [*spans[:at], joined(spans[at : at + 2]), *spans[at + 2 :]]
 
 
 def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
@@ -42,40 +92,31 @@ def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[i
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
-def written_late(pages: PageSet, record: Record, missed: Missed) -> tuple[Record | None, bool]:
-    """What the members that missed a change wrote to `record` after it (None: nothing), and whether that is complete.
-    Raises `PagesMissing`.
+def written_in(span: Span, pages: PageSet, record: Record, bucket_generation: int) -> Record | None:
+    """What was written to `record` from the beginning of `span` on; None: nothing. Raises `PagesMissing`.
 
-    The events get other actors. Their own would cover the earlier events, which a restore may have made live again.
+    The events get other actors. Their own would cover earlier events, which a restore may have made live again.
     """
-
-    def renamed(actor: Actor) -> Actor:
-        epoch: int = xxh3_64_intdigest(b"%d %d" % (actor, missed.time)) >> (64 - _EPOCH_BITS)
-        return _NO_MEMBER << _EPOCH_BITS | epoch
-
-    actors = {actor: renamed(actor) for actor in record.clock if member_of(actor) in missed.members}
+    actors: dict[Actor, Actor] = {
+        actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_generation)))
+        for actor in record.clock
+        if actor >= span.first_actor and member_of(actor) == member_of(span.first_actor)
+    }
+    if not actors:
+        return None
+    time = span.first_time
     siblings = [
+        replace(one, actor=actors[one.actor]) for one in record.siblings if one.actor in actors and one.time >= time
+    ]
+    cells = [
         replace(one, actor=actors[one.actor])
-        for one in record.siblings
-        if one.actor in actors and one.time > missed.time
+        for one in _cells_since(pages, record, time)
+        if one.actor in actors and one.time >= time and one.name[:1] != MARK
     ]
-    late = [
-        one
-        for one in _cells_since(pages, record, missed.time)
-        if one.actor in actors and one.time > missed.time and one.name[:1] != MARK
-    ]
-    is_new = any(isinstance(one.value, Lifetime) and one.value.since > missed.time for one in late)
-    cells = [replace(one, actor=actors[one.actor]) for one in late if is_new or not _continues(one)]
     if not siblings and not cells:
-        return None, not late
+        return None
     clock = {new: record.clock[actor] for actor, new in actors.items()}
-    found = Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(cells, key=place_of)))
-    return found, len(cells) == len(late)
-
-
-def _continues(cell: Cell) -> bool:
-    """True if the cell's value includes that of earlier writes."""
-    return cell.name[:1] == HYPERLOGLOG or (amount_in(cell.value) is not None and run_of(cell)[2] != cell.counter)
+    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(cells, key=place_of)))
 
 
 def _cells_since(pages: PageSet, record: Record, time: int) -> Cells:

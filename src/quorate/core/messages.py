@@ -689,6 +689,21 @@ class VacantReply(_Message, frozen=True, tag=119):
     buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
 
 
+class ContactAsk(_Message, frozen=True, tag=120):
+    """When did the buckets last change (`core.late_writes`)? From feature level 3."""
+
+    id: Count
+    bucket: BucketOrAll
+
+
+class ContactReply(_Message, frozen=True, tag=121):
+    id: Count
+    changed: Count
+    """`BucketGenerations.changed` of the sender."""
+    live_ms: Count | None
+    """For how long the sender has used the bucket's live bucket generation; None: it cannot tell."""
+
+
 class CensusAsk(_Message, frozen=True, tag=112):
     """Estimate the sizes of buckets, where you are the first replica among `members`. From feature level 2."""
 
@@ -850,6 +865,8 @@ Message = (
     | DroppedReply
     | VacantAsk
     | VacantReply
+    | ContactAsk
+    | ContactReply
     | CensusAsk
     | CensusReply
     | ActivityAsk

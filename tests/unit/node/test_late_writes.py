@@ -12,7 +12,10 @@ from quorate.api.resp.server import RespServer
 from quorate.core.cells import COUNTER, SET
 from quorate.core.changes import ADD, ASSIGN, Change
 from quorate.core.keyspace import ALL_BUCKETS, stored_bucket
-from quorate.core.store import Admin, Failure, PutResult
+from quorate.core.late_writes import SPAN_MS, SPANS_MAX
+from quorate.core.ports import Space
+from quorate.core.store import Admin, Failure, MembershipChange, PutResult
+from quorate.node.storage.lone_spans import SPANS_KEY
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.test_bucket_generations import delete, done, step, write
 from tests.unit.resp_session import Session, command
@@ -27,6 +30,8 @@ def separate(cluster: MembershipCluster, *side: int) -> None:
 
 def reunite(cluster: MembershipCluster) -> None:
     cluster.heal()
+    stores = [node.storage for node in cluster.nodes.values()]
+    cluster.run_until(lambda: not any(store.lone_spans.exist for store in stores), "the late writes are copied")
     cluster.run_until(lambda: cluster.steady() and not cluster.hints(), "the hints are delivered", step_ms=100)
     cluster.run_until(lambda: not any(node.filling.owing for node in cluster.nodes.values()), "all replicas count")
 
@@ -47,9 +52,9 @@ def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
     ("size", "regions", "settings", "away", "is_refused"),
     [
         (3, (), {}, (3,), False),
-        (3, (), {"w": "1"}, (3,), True),
+        (3, (), {"w": "1"}, (3,), False),
         (5, (), {}, (4, 5), True),
-        (5, (), {"w": "3"}, (4, 5), False),
+        (5, (), {"w": "3"}, (4, 5), True),
         (5, (), {"conflicts": "none"}, (4, 5), True),
         (7, ("eu", "us"), {}, (2, 4, 6), True),
         (7, ("eu", "us"), {}, (2, 3), False),
@@ -77,14 +82,15 @@ def test_a_change_is_refused_while_the_members_that_are_away_could_acknowledge_a
 
 
 @pytest.mark.parametrize("change", ["delete", "delete all", "delete twice", "swap", "rollback"])
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, conflicts: str) -> None:
+@pytest.mark.parametrize(("conflicts", "skew_ms"), [("siblings", -30_000), ("lww", 0)])
+def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, conflicts: str, skew_ms: int) -> None:
     cluster = MembershipCluster()
     done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
     staged = done(step(cluster, "stage"))["staged"]
     write(cluster, b"b", b"both", b"old", 3)
     separate(cluster, 3)
+    cluster.ports[3].skew_ms = skew_ms
     if change == "delete twice":
         delete(cluster, b"b")
     assert isinstance(write(cluster, b"b", b"before", b"v", 3, w=1), PutResult)
@@ -120,21 +126,103 @@ def test_of_a_collection_only_the_later_members_stay(count: int, restores: bool)
     assert sorted(call(cluster, "SMEMBERS", "b:set")) == sorted(map(str.encode, expected))
 
 
-def test_a_new_counter_stays_and_a_deleted_count_does_not_return() -> None:
+def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3, w: int = 1) -> None:
+    assert isinstance(write(cluster, b"b", key, b"", node, changes=(Change(ADD, COUNTER, amount),), w=w), PutResult)
+
+
+@pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
+def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
+    cluster = MembershipCluster()
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
+    cluster.until_steady()
+    separate(cluster, 3)
+    increment(cluster, b"count", 100)
+    call(cluster, "PFADD", "b:visitors", "a", "b", "c", node=3)
+    if away != "cut off":
+        reunite(cluster)
+        increment(cluster, b"count", 100)
+    if away == "paused":
+        cluster.muted.add(3)
+    elif away == "restarted":
+        cluster.kill(3)
+    call(cluster, "KV.DROP", "b")
+    if away == "restarted":
+        cluster.boot(3)
+    separate(cluster, 3)
+    cluster.muted.clear()
+    for amount in (1, 2):
+        increment(cluster, b"count", amount)
+    assert call(cluster, "PFADD", "b:visitors", "d", node=3) == 1
+    increment(cluster, b"count", 10, node=1)
+    reunite(cluster)
+    assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
+
+
+def test_a_write_stays_if_its_node_is_killed_before_it_notices_the_cut() -> None:
+    cluster = MembershipCluster()
+    write(cluster, b"b", b"earlier", b"v", 3, w=1)
+    cluster.muted.add(3)
+    call(cluster, "KV.DROP", "b")
+    cluster.muted = {1, 2}
+    assert isinstance(write(cluster, b"b", b"k", b"v", 3, w=1), PutResult)
+    cluster.kill(3)
+    data = cluster.engines[3].data
+    for hint in [key for key in data if key[0] == Space.HINTS]:
+        del data[hint]
+    cluster.muted.clear()
+    cluster.come_back(3)
+    reunite(cluster)
+    assert [cluster.values(1, key) for key in (b"earlier", b"k")] == [[], [b"v"]]
+
+
+@pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
+def test_a_later_write_stays_whatever_is_known_about_its_time(doubt: str) -> None:
     cluster = MembershipCluster()
     separate(cluster, 3)
-
-    def increment(key: bytes) -> None:
-        result = write(cluster, b"b", key, b"", 3, changes=(Change(ADD, COUNTER, 5),), w=1)
-        assert isinstance(result, PutResult)
-
-    increment(b"old")
     delete(cluster, b"b")
-    for key in (b"old", b"new", b"new"):
-        increment(key)
+    count = 2 * SPANS_MAX if doubt == "long separation" else 1
+    for _ in range(count):
+        increment(cluster, b"count", 1)
+        cluster.world.run(SPAN_MS)
+    assert len(cluster.engines[3].data[Space.META, SPANS_KEY]) < 50 * SPANS_MAX
+    if doubt == "clock jumps ahead":
+        cluster.ports[3].skew_ms = 30_000
+    elif doubt == "others restart":
+        cluster.kill(1)
+        cluster.kill(2)
+        cluster.come_back(1, 2)
     reunite(cluster)
-    assert call(cluster, "MGET", "b:old", "b:new") == [None, b"10"]
-    assert cluster.counter("late_increments_dropped")
+    assert call(cluster, "GET", "b:count") == b"%d" % count
+
+
+def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
+    cluster = MembershipCluster(5)
+    separate(cluster, 5)
+    delete(cluster, b"b")
+    keys = [b"k%d" % index for index in range(12)]
+    assert {5 in cluster.preference_list(key)[0] for key in keys} == {True, False}
+    for key in keys:
+        assert isinstance(write(cluster, b"b", key, b"v", 5, w=1), PutResult)
+    cluster.begin(1, MembershipChange("leave", cluster.own[5].name))
+    cluster.run_until(lambda: cluster.stage(1) is None, "the member is removed", 200_000, 500)
+    reunite(cluster)
+    assert [cluster.values(1, key, r=3) for key in keys] == [[b"v"]] * len(keys)
+
+
+def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor() -> None:
+    cluster = MembershipCluster()
+    for _ in range(3):
+        result = write(cluster, b"b", b"k", b"v", w=1)
+        cluster.world.run(2_000)
+    assert len(result.context.clock) == 1 and (Space.META, SPANS_KEY) not in cluster.engines[1].data
+
+
+def test_a_pipelined_get_sees_a_put_that_waits_for_contact() -> None:
+    cluster = MembershipCluster()
+    session = Session(server=RespServer(cluster.nodes[1], cluster.ports[1], cluster.ports[1]))
+    session.connection.data_received(command("KV.PUT", "b:k", "v", "W", 1) + command("GET", "b:k"))
+    cluster.world.run(100)
+    assert session.replies()[1] == b"v"
 
 
 def test_a_row_of_a_cancelled_load_does_not_become_live() -> None:
@@ -147,8 +235,10 @@ def test_a_row_of_a_cancelled_load_does_not_become_live() -> None:
     assert cluster.values(1, b"k") == []
 
 
-def test_level_2_rings_have_no_new_field() -> None:
+def test_level_2_stores_no_spans_and_needs_force() -> None:
     cluster = MembershipCluster(level=2)
-    cluster.kill(3)
-    delete(cluster, b"b")
-    assert b"missed" not in cluster.nodes[1].rings.chain.confirmed.body
+    separate(cluster, 3)
+    assert isinstance(write(cluster, b"b", b"k", b"v", 3, w=1), PutResult)
+    assert (Space.META, SPANS_KEY) not in cluster.engines[3].data
+    assert isinstance(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])), Failure)
+    done(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"], force=True)))

@@ -58,6 +58,11 @@ def make_actor(member: int, epoch: int) -> Actor:
     return member << EPOCH_BITS | epoch
 
 
+def memberless_actor(number: int) -> Actor:
+    """An actor for records that no member has coordinated. No cluster has had as many members as its member number."""
+    return make_actor(0x7FFF, number & EPOCH_MASK)
+
+
 def member_of(actor: Actor) -> int:
     """The number of the member that issues dots as `actor`."""
     return actor >> EPOCH_BITS

@@ -2,6 +2,7 @@
 
 No proof is needed, because no request reaches them again. They are removed one by one, which keeps the hash trees
 exact. A pass begins after each change of the bucket generations, and now and then for records that arrived late.
+What this node wrote while it was cut off is rescued first (`late_writes`).
 
 A dropped register may be the primary of a transaction that still has intents in other buckets, and its mark is the only
 evidence of the commit. So each node first finishes the transactions whose marks it holds. Registers are removed when
@@ -22,6 +23,7 @@ from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.core.messages import DroppedAsk, DroppedReply
 from quorate.core.ports import Space
 from quorate.core.registers import pending_in
+from quorate.node.healing.late_writes import LateWrites
 from quorate.node.peers.steps import admission, answers, pause, run, survive
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.storage.bucket_ranges import first_bucket
@@ -48,6 +50,7 @@ class DroppedBuckets:
         self._fence = coordinator.fence
         self._background = coordinator.load.background
         self._recovery = recovery
+        self._late_writes = LateWrites(coordinator)
         self._finished = 0
         """This node has finished the transactions in all that was dropped up to this ring version."""
         self._passed = (0, 0)
@@ -58,13 +61,15 @@ class DroppedBuckets:
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
-        """Begin, once the cluster has bucket generations."""
+        """Call at the start, and with each ring. Passes begin once the cluster has bucket generations."""
+        self._late_writes.on_ring()
         if self._view.has_bucket_generations and not self._running:
             self._running = True
             run(self._for_ever(), lambda _: None)
 
     def stop(self) -> None:
         self._stopped = True
+        self._late_writes.stop()
 
     def _on_ask(self, member: int, message: DroppedAsk, age_ms: float) -> None:
         self._ports.transport.send(member, DroppedReply(message.id, self._finished))
@@ -100,7 +105,7 @@ class DroppedBuckets:
                 self._view.drained_version = max(self._view.drained_version, finished)
 
     async def _pass(self) -> bool:
-        """Visit each range of a dropped bucket generation. False if a transaction could not be finished."""
+        """Visit each range of a dropped bucket generation. False if one has to stay for now."""
         start, end = b"", self._view.ring.partitions.to_bytes(2, "big")
         complete, seeks = True, 0
         self._storage.commits.flush()
@@ -117,6 +122,8 @@ class DroppedBuckets:
     async def _clear(self, prefix: bytes) -> bool:
         start, complete = prefix, True
         while not self._stopped and (chunk := self._chunk(start, prefix_end(prefix))):
+            if self._storage.lone_spans.holds(prefix):
+                return False
             if self._view.discards(prefix):
                 for key, _ in chunk:
                     self._remove(key)

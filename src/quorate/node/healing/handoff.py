@@ -20,14 +20,13 @@ from __future__ import annotations
 
 import logging
 
-from quorate.core.errors import DamagedRecord, Overloaded, StorageError
+from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import Hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import is_storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.core.messages import FarWrite, Message, Status, Write
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
-from quorate.node.healing.late_hints import keep_late_writes
 from quorate.node.load import Load
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.peers import Peers
@@ -142,7 +141,7 @@ class Handoff:
         if now_ms < self._detour_ms.setdefault(home, now_ms + self._ports.options.hint_home_awaited_ms):
             return False
         if 2 * sum(map(self._peers.connected, self._view.other_numbers)) + 2 < len(self._view.names):
-            return False  # This node is the one that is cut off, and its hints may hold late writes (`late_hints`).
+            return False  # This node is the one that is cut off, and its hints may hold late writes (`late_writes`).
         self._detour_ms[home] = now_ms + DETOUR_INTERVAL_MS
         return True
 
@@ -196,7 +195,7 @@ class Handoff:
             self._ports.count("hints_damaged")
             self._on_outcome(home, delivery, stored_key, stored, gone=True)
             return
-        if self._view.bucket_generations.missed and not self._keep_late_writes(stored_key, hint):
+        if self._storage.lone_spans.holds(split_hint_key(stored_key)[1]):
             self._on_outcome(home, delivery, stored_key, stored, gone=False)
             return
         if self._view.discards(split_hint_key(stored_key)[1]):
@@ -220,16 +219,6 @@ class Handoff:
         timeout_ms = min(HINT_TIMEOUT_MS + len(hint.body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
         gather = GatherOperation(self._peers, timeout_ms, done)
         gather.send({member: self._message(gather.id, member, stored_key, hint, timeout_ms) for member in others})
-
-    def _keep_late_writes(self, stored_key: bytes, hint: Hint) -> bool:
-        """False if the hint has to stay for another attempt."""
-        if int.from_bytes(split_hint_key(stored_key)[1][:2], "big") in self._filling.held_back:
-            return False
-        try:
-            keep_late_writes(self._ports, self._view, self._storage, stored_key, hint)
-        except (StorageError, Overloaded):
-            return False
-        return True
 
     def _usable(self, stored_key: bytes, stored: bytes) -> Hint:
         """A hint that a home can take. Raises `DamagedRecord`: it would cost the connection with the home, and all

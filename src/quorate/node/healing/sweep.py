@@ -281,7 +281,7 @@ class Sweep:
         if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._filling.held_back:
             return False
         try:
-            return not self._placed(key)[1].stores
+            return not self._placed(key)[1].stores and not self._storage.lone_spans.holds(key)
         except IndexError:
             return False
 

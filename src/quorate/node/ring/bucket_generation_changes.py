@@ -2,8 +2,7 @@
 
 The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
 any other member accepts a request from it. Until then it may accept writes in the retired bucket generation. So a
-client's flush needs all members, and an admin's change is refused if those that are away could meet the bucket's `w`.
-`core.late_writes` covers requests with a lower `w`.
+client's flush needs all members, and an admin's change is refused unless `core.late_writes` covers those that are away.
 """
 
 from __future__ import annotations
@@ -14,12 +13,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, LATE_WRITES_LEVEL, BucketGenerations
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, BucketGenerations
 from quorate.core.buckets import DEFAULTS, is_read_only, majority
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import ALL_BUCKETS, check_bucket_name
-from quorate.core.late_writes import CLOCKS_APART_MS, could_acknowledge
+from quorate.core.late_writes import LATE_WRITES_LEVEL, REPLY_DELAY_MS, could_acknowledge
 from quorate.core.messages import StandingAsk, StatusRequest
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.ring import shown_region
@@ -66,7 +64,6 @@ class BucketGenerationChanges:
         self._rings = rings
         self._decisions = decisions
         self._hints = storage.hints
-        self._hybrid_clock = storage.hybrid_clock
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
         """See `core.store.ClusterAdmin.delete_buckets`."""
@@ -164,20 +161,17 @@ class BucketGenerationChanges:
 
     async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
         view = self._view
-        decided, away = view.bucket_generations, list[int]()
+        before = decided = view.bucket_generations
 
         def following(present: ClusterMetadata) -> ClusterMetadata:
-            nonlocal decided
+            nonlocal before, decided
             if present.level < BUCKET_GENERATIONS_LEVEL:
                 raise CallerError(
                     f"deleting or replacing a bucket needs feature level {BUCKET_GENERATIONS_LEVEL}. "
                     "Upgrade all nodes, then run `quorate level raise`"
                 )
             version = present.ring.version + 1
-            decided = change(present, version)
-            if away and present.level >= LATE_WRITES_LEVEL:
-                time = self._hybrid_clock.tick(self._ports.clock.wall_ms()) + (CLOCKS_APART_MS << LOGICAL_BITS)
-                decided = decided.missed_by(away, time, present.bucket_generations)
+            before, decided = present.bucket_generations, change(present, version)
             return replace(present, ring=replace(present.ring, version=version), used_bucket_generations=decided)
 
         if not view.serves:
@@ -198,8 +192,9 @@ class BucketGenerationChanges:
             return failure
         if behind := await self._behind(decided.changed, away):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
-        if away and decided.missed and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in buckets):
-            await pause(self._ports, 2 * CLOCKS_APART_MS)
+        replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
+        if away and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in replaced):
+            await pause(self._ports, REPLY_DELAY_MS)
         document = _document(decided, buckets[0] if buckets else ALL_BUCKETS)
         return Admin({**document, "unreached": self._peers.names(away)})
 
@@ -216,11 +211,13 @@ class BucketGenerationChanges:
 
 
 def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
-    """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes."""
+    """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes.
+
+    The bucket's `w` does not matter: a request may ask for less. One member alone rescues its writes, if it has another
+    in its region to ask.
+    """
     names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
-    kinds: dict[object, BucketView] = {
-        (one.scheme, one.w_of_sides, one.serialised): one for one in map(view.bucket, names)
-    }
+    kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
     for bucket in kinds.values():
         if bucket.serialised:
             sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.replicas,)])
@@ -229,7 +226,8 @@ def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tupl
         # Any member of a region can be a fallback there.
         regions = [view.region_of.get(member) for one in bucket.placements for member in one.keepers]
         for region in dict.fromkeys(regions):
-            yield [member for member in view.names if view.region_of.get(member) == region], min(bucket.w_of_sides)
+            members = [member for member in view.names if view.region_of.get(member) == region]
+            yield members, min(2, len(members)) if view.level >= LATE_WRITES_LEVEL else 1
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:

@@ -53,6 +53,7 @@ from quorate.node.serving.get_operation import GetOperation, GetReply
 from quorate.node.serving.key_queues import KeyQueues, WaitingRequest
 from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeReply
 from quorate.node.serving.live_buckets import RETIRED, LiveBuckets
+from quorate.node.serving.lone_writes import LoneWrites
 from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
@@ -86,6 +87,10 @@ def _changes_cells(request: GetRequest | PutRequest) -> bool:
     if not isinstance(request, PutRequest) or request.delivery is not None or request.step is not None:
         return False
     return bool(request.changes) and not request.condition
+
+
+def _size_of(changes: tuple[Change, ...]) -> int:
+    return sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
 
 
 def _has_marks(request: PutRequest) -> bool:
@@ -179,6 +184,7 @@ class Coordinator:
         peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
         self.claims = Claims(self)
         self.live_buckets = LiveBuckets(self)
+        self.lone_writes = LoneWrites(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """For checks: called with the arguments of `begin_second_round`."""
 
@@ -311,10 +317,11 @@ class Coordinator:
         if refusal is not None:
             reply(self.load.put_failed(refusal))
             return
-        size_bytes = len(request.value)
-        if request.changes:
-            size_bytes = sum([len(change.value) for change in request.changes if isinstance(change.value, bytes)])
+        size_bytes = _size_of(changes) if changes else len(request.value)
         timeout_ms = remaining_ms or self._timeout_ms(request.timeout_ms, size_bytes, len(changes), request)
+        may_be_lone = w == 1 and bool(self.view.other_numbers) and not bucket.serialised
+        if may_be_lone and self.lone_writes.delays(request, reply, remaining_ms > 0, caught_up, timeout_ms):
+            return
         if request.changes and not remaining_ms and may_wait(request):
             reply = self.claims.asking_again(request, timeout_ms, reply)
         partition, placement = self.place(bucket, name, key)
@@ -550,9 +557,12 @@ class Coordinator:
     def held(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
         """What a write builds on: this node's record, or what a fallback keeps of the key. Raises `StorageError`."""
         if placement.coordinates:
-            return self.storage.records.previous(key)
-        record, marker = self.storage.hints.held(placement.homes, key, plan.homes_without_fallback[0])
-        return record, marker, NO_PREVIOUS
+            found = self.storage.records.previous(key)
+        else:
+            record, marker = self.storage.hints.held(placement.homes, key, plan.homes_without_fallback[0])
+            found = (record, marker, NO_PREVIOUS)
+        first_actor = self.storage.first_actor
+        return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found
 
     def store_and_send(self, operation: PutOperation, home: int, marker: int, replaced: int) -> None:
         """Store the record here, for `home` if this node is a fallback, and have it sent to the others."""

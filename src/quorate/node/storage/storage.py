@@ -14,6 +14,7 @@ from quorate.node.ports import Ports
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.hints import HintStore
+from quorate.node.storage.lone_spans import LoneSpans
 from quorate.node.storage.new_versions import NewVersions
 from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
@@ -33,8 +34,10 @@ class Storage:
         "cache",
         "commits",
         "epochs",
+        "first_actor",
         "hints",
         "hybrid_clock",
+        "lone_spans",
         "new_versions",
         "pages",
         "records",
@@ -73,6 +76,9 @@ class Storage:
         self.new_versions = NewVersions(
             member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
+        self.first_actor = 0
+        """While writes are lone: they must not continue an older actor than this. Otherwise 0."""
+        self.lone_spans = LoneSpans(ports, view, self)
         is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.pages = PageStore(self.commits, clock, ports.count)
         self.records = RecordStore(
@@ -86,13 +92,9 @@ class Storage:
             recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view)
+        limit = options.hints_bytes_max
         self.hints = HintStore(
-            pages=self.pages,
-            engine=engine,
-            commits=self.commits,
-            clock=clock,
-            bytes_max=options.hints_bytes_max,
-            count=ports.count,
+            pages=self.pages, engine=engine, commits=self.commits, clock=clock, bytes_max=limit, count=ports.count
         )
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:

@@ -1,8 +1,8 @@
 """One run of the buckets workload: clients read and write, faults come and go, and an operator replaces the bucket.
 
-Each order is one round. In some rounds a minority is cut off, and takes writes with w=1. Other buckets are deleted
-and written again while the ring frees their entries. At the end the model judges every read, and no disk may hold a
-dropped record.
+Each order is one round. In some rounds a minority is cut off, and takes writes with w=1, with a wrong clock or before a
+kill. Other buckets are deleted and written again while the ring frees their entries. At the end the model judges every
+read, and no disk may hold a dropped record.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from quorate.core.store import Admin, BucketGenerationStep, Failure, GetRequest,
 from quorate.node.node import Node
 from quorate.node.options import NodeOptions
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
-from quorate_testing.sim.bucket_generations.single_keys import SingleKeys, put
+from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -39,7 +39,8 @@ BUCKET: Final = b"b"
 FAULTS: Final = ("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss")
 KINDS: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
-SEPARATED_MS: Final = 4_000
+SEPARATED_MS: Final = 4_500
+CLOCK_BEHIND_MS: Final = 5_000
 VIOLATIONS_MAX: Final = 20
 
 
@@ -118,11 +119,13 @@ class BucketSimulation:
         model, rng = self._model, self._rng
         order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
         staged = self._load(number) if order == "load" else 0
-        cut_off = self._separate() if "partition" in self.options.faults and rng.chance(0.5) else []
+        cut_off = self._minority() if "partition" in self.options.faults and rng.chance(0.5) else []
+        behind_ms = rng.choice((0, CLOCK_BEHIND_MS)) if cut_off else 0
+        self._separate(cut_off, number, behind_ms)
         if not cut_off:
             self._disturb(number)
         self._single_keys.write_alone(cut_off, BUCKET, b"before %d" % number, stays=False)
-        self._pass(rng.uniform(10, 300))
+        self._pass(rng.uniform(10, 300) + (ANSWERED_WITHIN_MS if cut_off else 0))
         present = model.periods[-1]
         edition = self._previous if order == "rollback" and self._previous is not None else number
         self._previous = None if order == "delete" else present.edition
@@ -130,15 +133,24 @@ class BucketSimulation:
         self._scene.note(None, "operator", f"{order}: edition {edition}")
         self._order("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
         if self._returned_us < math.inf:
-            self._single_keys.write_alone(cut_off, BUCKET, b"after %d" % number, stays=True)
+            self._write_late(cut_off, number)
         version = self._entry().changed
         self._wait(lambda: self._behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._returned_us, self.loop.now_us)
         self._wait(lambda: not self._scene.running, "the faults do not end")
         self._heal()
         self._check_single_keys()
+        for member in cut_off:
+            self.cluster.jump(member, behind_ms)
         self._single_keys.delete_other_buckets(number, self._wait)
         self._pass(rng.choice((100.0, 1_500.0)))
+
+    def _write_late(self, members: list[int], round_: int) -> None:
+        self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
+        self._single_keys.count_alone(members, BUCKET, round_)
+        if members and self._rng.chance(0.5):
+            self._pass(ANSWERED_WITHIN_MS)
+            self.cluster.kill(members[0])
 
     def _check_single_keys(self) -> None:
         self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
@@ -221,17 +233,26 @@ class BucketSimulation:
 
     # Faults.
 
-    def _separate(self) -> list[int]:
-        """Cut off the largest minority, for long enough that an order may be done without it."""
+    def _minority(self) -> list[int]:
+        """The largest."""
         numbers = sorted(self.cluster.machines)
-        side = sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
+        return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
+
+    def _separate(self, side: list[int], round_: int, behind_ms: int) -> None:
+        """Cut off these members and set back their clocks, for long enough that an order may be done without them."""
+        if not side:
+            return
+        numbers = sorted(self.cluster.machines)
+        self._single_keys.count_together(side, BUCKET, round_)
+        self._pass(ANSWERED_WITHIN_MS)
+        for member in side:
+            self.cluster.jump(member, -behind_ms)
         self._scene.running = True
         self._scene.note(None, "partition", f"{side} cut off")
         for one, other in product(side, sorted(set(numbers) - set(side))):
             self.cluster.network.block(one, other)
             self.cluster.network.block(other, one)
         self.loop.after_ms(SEPARATED_MS, self._end_faults)
-        return side
 
     def _disturb(self, number: int) -> None:
         kinds = [kind for kind in FAULTS if kind in self.options.faults]

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.core.cells import COUNTER
+from quorate.core.changes import ADD, Change
 from quorate.core.store import Admin, GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.node import Node
 from quorate_testing.sim.cluster import Cluster
@@ -14,6 +16,8 @@ from quorate_testing.sim.random_streams import SeededRng
 
 OTHER_BUCKETS: Final = 8
 """Deleted in each round."""
+ANSWERED_WITHIN_MS: Final = 250
+"""A slower write may overlap the change that is to remove it."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
 """A bucket is closed for up to so long, depending on the disks and links."""
 
@@ -26,8 +30,8 @@ class SingleKeys:
         self._cluster = cluster
         self._operator = operator
         self._rng = rng
-        self._expected: dict[tuple[bytes, bytes], bool] = {}
-        """(bucket, key) → whether it must be there."""
+        self._expected: dict[tuple[bytes, bytes], list[bytes]] = {}
+        """(bucket, key) → the values that it must hold."""
         self._deleted: list[bytes] = []
         """Buckets that have not been written again."""
         cluster.rings.on_newest.append(lambda *_: self._write_to_closed())
@@ -35,7 +39,19 @@ class SingleKeys:
     def write_alone(self, members: list[int], bucket: bytes, key: bytes, stays: bool) -> None:
         """Each of these members writes a key with w=1."""
         for number in members:
-            self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), stays)
+            self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), [b"v"] * stays)
+
+    def count_together(self, members: list[int], bucket: bytes, round_: int) -> None:
+        """Each of these members adds to a counter before it is cut off. The change deletes that count."""
+        for number in members:
+            self._write(number, _addition(bucket, round_, number, 100, 0), [])
+
+    def count_alone(self, members: list[int], bucket: bytes, round_: int) -> None:
+        """Each adds to the same counter after the change, with w=1."""
+        for number in members:
+            request = _addition(bucket, round_, number, 1, 1)
+            if self._expected.pop((bucket, request.key), None) is not None:
+                self._write(number, request, [b"1"])
 
     def delete_other_buckets(self, round_: int, wait: WaitFor) -> None:
         """Each has a key, which must not return when its entry is freed."""
@@ -46,7 +62,7 @@ class SingleKeys:
         self._operator.order(lambda node, reply: self._delete(names, node, reply))
         wait(lambda: not self._operator.pending, "a delete is never done")
         self._deleted += names
-        self._expected.update({(name, b"old"): False for name in names})
+        self._expected.update({(name, b"old"): [] for name in names})
 
     def _delete(self, names: list[bytes], node: Node, reply: Reply) -> None:
         if names[0] in self._cluster.rings.newest.metadata.bucket_generations.buckets:
@@ -61,17 +77,16 @@ class SingleKeys:
                 self._deleted.remove(name)
                 number, request = self._rng.choice(sorted(cluster.machines)), PutRequest(name, b"new", b"v")
                 delay_ms = self._rng.uniform(0, self._rng.choice(FREEING_MS))
-                cluster.loop.after_ms(delay_ms, partial(self._write, number, request, True))
+                cluster.loop.after_ms(delay_ms, partial(self._write, number, request, [b"v"]))
 
-    def _write(self, number: int, request: PutRequest, stays: bool) -> None:
+    def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
         expected = self._expected  # A reply that comes after the next check counts no more.
 
         def on_result(result: Any) -> None:
-            # A slow write may overlap the change that is to remove it.
-            if isinstance(result, PutResult) and (stays or loop.now_us - began_us < 10_000):
-                expected[request.bucket, request.key] = stays
+            if isinstance(result, PutResult) and (values or loop.now_us - began_us < 1000 * ANSWERED_WITHIN_MS):
+                expected[request.bucket, request.key] = values
 
         if machine.ready and node is not None and process is not None:
             process.call_soon(lambda: node.put(request, on_result))
@@ -81,7 +96,7 @@ class SingleKeys:
         nodes = [machine.node for machine in self._cluster.machines.values() if machine.node is not None]
         # An acknowledged write that is still in flight may leave a hint.
         wait(
-            lambda: not any(node.storage.hints.by_home or node.load.in_flight_bytes for node in nodes),
+            lambda: not any(map(_has_writes_to_send, nodes)),
             "hints are never delivered",
         )
         expected, self._expected = dict(self._expected), {}
@@ -89,8 +104,11 @@ class SingleKeys:
 
         def read(name: tuple[bytes, bytes], node: Node, reply: Reply) -> None:
             def on_result(result: Any) -> None:
-                if isinstance(result, GetResult) and result.found != expected[name]:
-                    wrong[f"{name} {'is lost' if expected[name] else 'has returned'}"] = None
+                if (
+                    isinstance(result, GetResult)
+                    and (found := [one.value for one in result.siblings]) != expected[name]
+                ):
+                    wrong[f"{name} holds {found} instead of {expected[name]}"] = None
                 reply(Admin({}) if isinstance(result, GetResult) else result)
 
             node.get(GetRequest(*name, r=3), on_result)
@@ -99,6 +117,14 @@ class SingleKeys:
             self._operator.order(partial(read, name))
         wait(lambda: not self._operator.pending, "a read is never done")
         return list(wrong)
+
+
+def _addition(bucket: bytes, round_: int, member: int, amount: int, w: int) -> PutRequest:
+    return PutRequest(bucket, b"count %d at %d" % (round_, member), w=w, changes=(Change(ADD, COUNTER, amount),))
+
+
+def _has_writes_to_send(node: Node) -> bool:
+    return bool(node.storage.hints.by_home or node.load.in_flight_bytes or node.storage.lone_spans.exist)
 
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:

@@ -7,13 +7,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.core.bucket_generations import BucketGenerations
+from quorate.core.causality.actor import make_actor, member_of
 from quorate.core.keyspace import bucket_name
+from quorate.core.late_writes import Span
 from quorate.core.store import GetRequest
-from quorate.node.healing import handoff, late_hints
+from quorate.node.healing import late_writes
 from quorate.node.healing.dropped_buckets import DroppedBuckets
 from quorate.node.ring import bucket_generation_changes
 from quorate.node.ring.vacant_buckets import VacantBuckets
 from quorate.node.serving.live_buckets import LiveBuckets
+from quorate.node.storage.lone_spans import LoneSpans
 from quorate.node.view import ClusterView
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -52,22 +55,34 @@ def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
 
 
-@mutant("A bucket is replaced while members that can meet its w are cut off.", ("model",), TWO_SEPARATED, WHY)
+@mutant("A bucket is replaced while two members are cut off together.", ("model",), TWO_SEPARATED, WHY)
 def a_cut_off_quorum_is_ignored(patches: Patches) -> None:
     patches.replace(bucket_generation_changes, "could_acknowledge", lambda away, groups: False)
 
 
 @mutant("A member that was cut off discards what it wrote after a bucket was replaced.", ("model",), SEPARATED, WHY)
 def late_writes_are_discarded(patches: Patches) -> None:
-    patches.replace(handoff, "keep_late_writes", lambda *arguments: None)
+    patches.replace(late_writes, "written_in", lambda *arguments: None)
 
 
 @mutant("A member that was cut off also keeps what it wrote before a bucket was replaced.", ("model",), SEPARATED, WHY)
 def early_writes_count_as_late(patches: Patches) -> None:
-    def written_late(pages: Any, record: Any, missed: Any) -> Any:
-        return genuine(pages, record, replace(missed, time=0))
+    patches.replace(Span, "is_before", lambda *arguments: False)
 
-    genuine = patches.replace(late_hints, "written_late", written_late)
+
+@mutant("A cut-off member continues its old partial sums, so a deleted count returns.", ("model",), SEPARATED, WHY)
+def lone_additions_continue_old_sums(patches: Patches) -> None:
+    def note(self: Any) -> None:
+        genuine(self)
+        self._storage.first_actor = 0
+        self._spans = [replace(span, first_actor=make_actor(member_of(span.first_actor), 0)) for span in self._spans]
+
+    genuine = patches.replace(LoneSpans, "note", note)
+
+
+@mutant("A member that is killed while it is cut off forgets its lone writes.", ("model",), SEPARATED, WHY)
+def lone_spans_are_not_stored(patches: Patches) -> None:
+    patches.replace(LoneSpans, "_save", lambda self: None)
 
 
 @mutant("The entry of a deleted bucket is freed although the bucket has records.", ("model",), CALM, WHY)
