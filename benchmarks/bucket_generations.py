@@ -3,7 +3,7 @@
     python benchmarks/bucket_generations.py [--keys 1000000] [--prefixes 100000] [--nodes 3]
 
 The readers check every value: none may fail, be missing, or come from a load that is not swapped in. At the end,
-`bucket list` is timed with one key in each of many buckets.
+`bucket list` and its HTTP twin are timed with one key in each of many buckets, beside a client's gets.
 """
 
 from __future__ import annotations
@@ -16,16 +16,19 @@ import tempfile
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
+from urllib.request import urlopen
 
 from local_nodes import QUORATE, Nodes, running, say
 
 from quorate.cli.connections.link import Link
 from quorate.core.errors import QuorateError
 
-WRITERS = 8
+WRITTEN_TOGETHER = 500
 
 
 def main() -> None:
@@ -104,15 +107,54 @@ def read(address: str, keys: int, stop: threading.Event) -> tuple[Counter[str], 
 
 
 def list_prefixes(nodes: Nodes, prefixes: int) -> None:
-    def write(first: int) -> None:
-        with Link(nodes.address()) as link:
-            for number in range(first, prefixes, WRITERS):
-                link.command("SET", f"user{number}:name", "x")
+    with Link(nodes.address()) as link:
+        for first in range(0, prefixes, WRITTEN_TOGETHER):
+            numbers = range(first, min(prefixes, first + WRITTEN_TOGETHER))
+            link.command("MSET", *[word for number in numbers for word in (f"user{number}:name", "x")])
+    listings: dict[str, Callable[[], Iterable[str]]] = {
+        "nothing": idle,
+        "bucket list": lambda: bucket(nodes, "list")[0],
+        "GET /v1/buckets": lambda: listed_over_http(nodes),
+    }
+    for name, listing in listings.items():
+        stop, began = threading.Event(), time.monotonic()
+        with ThreadPoolExecutor(1) as pool:
+            probe = pool.submit(read_times_ms, nodes.address(), stop)
+            try:
+                count = sum(one.startswith("user") for one in listing())
+            finally:
+                stop.set()
+        times_ms = sorted(probe.result())
+        say(
+            f"{name}: {count} of {prefixes} prefixes in {time.monotonic() - began:.1f} s; gets meanwhile: "
+            f"p99 {times_ms[len(times_ms) * 99 // 100]:.1f} ms, longest {times_ms[-1]:.1f} ms"
+        )
 
-    with ThreadPoolExecutor(WRITERS) as pool:
-        list(pool.map(write, range(WRITERS)))
-    listed, seconds = bucket(nodes, "list")
-    say(f"listed {sum(name.startswith('user') for name in listed)} of {prefixes} prefixes in {seconds:.1f} s")
+
+def idle() -> list[str]:
+    time.sleep(2)
+    return []
+
+
+def listed_over_http(nodes: Nodes) -> Iterator[str]:
+    query = ""
+    while True:
+        with urlopen(f"http://{nodes.members[0].http_address}/v1/buckets{query}") as response:
+            page = json.load(response)
+        yield from [one["bucket"] for one in page["buckets"]]
+        if not page.get("cursor"):
+            return
+        query = "?" + urlencode({"cursor": page["cursor"]})
+
+
+def read_times_ms(address: str, stop: threading.Event) -> list[float]:
+    times_ms: list[float] = []
+    with Link(address) as link:
+        while not (times_ms and stop.wait(0.005)):
+            began = time.monotonic()
+            link.command("GET", "user0:name")
+            times_ms.append(1000 * (time.monotonic() - began))
+    return times_ms
 
 
 if __name__ == "__main__":

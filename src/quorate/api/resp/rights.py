@@ -110,7 +110,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.compact": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
-    "kv.restore": _second({b"STAGED": Need.ADMIN, b"RECORDS": Need.ADMIN}, Need.ACTION),
+    "kv.restore": _second(dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION),
 }
 """By the command's name."""
 SOURCES: Final[dict[str, slice]] = {

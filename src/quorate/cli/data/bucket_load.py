@@ -19,17 +19,18 @@ from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.connections.staging import force_option, replacing
+from quorate.cli.data.load_blocks import COLLECTION_TYPES, LoadBlocks
 from quorate.cli.import_export.commands import concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_rows import TableRows
-from quorate.cli.import_export.importer import Importer
+from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Row, Rows
 from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.core.errors import CallerError
 
-COLLECTION_TYPES = "application/vnd.quorate."
+VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"
 OpenFile = Callable[[Path], AbstractContextManager[tuple[Rows, int]]]
 
@@ -79,7 +80,8 @@ def load_command(
     async def load(staged: int, open_file: OpenFile) -> int:
         patience = Patience(patience_s)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
-            loader = _Loader(BucketSink(access, name, staged), patience, concurrency, key_field, open_file)
+            sink, blocks = BucketSink(access, name, staged), LoadBlocks(access, name, staged, patience)
+            loader = _Loader(sink, blocks, patience, concurrency, key_field, open_file)
             count = sum([await loader.store(file) for file in files])
             if not (count or allow_empty):
                 raise CallerError(f"the files have no rows. {UNCHANGED}. To empty it, add --allow-empty")
@@ -127,9 +129,16 @@ class _Opener:
 
 class _Loader:
     def __init__(
-        self, sink: BucketSink, patience: Patience, concurrency: int, key_field: str | None, open_file: OpenFile
+        self,
+        sink: BucketSink,
+        blocks: LoadBlocks,
+        patience: Patience,
+        concurrency: int,
+        key_field: str | None,
+        open_file: OpenFile,
     ) -> None:
         self._sink = sink
+        self._blocks = blocks
         self._patience = patience
         self._concurrency = concurrency
         self._key_field = key_field
@@ -151,7 +160,8 @@ class _Loader:
                     raise CallerError(f"{file}, line {first['line']}: {first['reason']}. {UNCHANGED}")
                 bar(progress.offset, f"{file.name}: {progress.imported} rows")
 
-            await Importer(rows, self._sink, journal, self._patience, self._concurrency, on_progress).run()
+            in_bulk = self._blocks.store
+            await Importer(rows, self._sink, journal, self._patience, self._concurrency, on_progress, in_bulk).run()
             return journal.progress.imported
 
     async def verify(self, files: tuple[Path, ...]) -> None:
@@ -159,17 +169,23 @@ class _Loader:
         differing: dict[bytes, str] = {}
         for file in files:
             with self._rows(file) as (rows, size), progress_bar(size) as bar:
-                remaining = (row for row in rows if isinstance(row, Row))
-                while batch := list(islice(remaining, self._concurrency)):
-                    found = await asyncio.gather(*map(self._is_stored, batch))
-                    for row, is_stored in zip(batch, found, strict=True):
+                for batch in _batches(rows):
+                    lines = await self._differing_lines(batch)
+                    for row in batch:
                         differing.pop(row.key, None)
-                        if not is_stored:
+                        if row.line in lines:
                             differing[row.key] = f"{file}, line {row.line}"
                     bar(rows.offset, f"{file.name}: verifying")
         if differing:
             first = next(iter(differing.values()))
             raise CallerError(f"{len(differing)} rows could not be read back; the first is {first}. {UNCHANGED}")
+
+    async def _differing_lines(self, batch: list[Row]) -> set[int]:
+        remaining, lines = iter(await self._blocks.unconfirmed(batch)), set[int]()
+        while rows := list(islice(remaining, self._concurrency)):
+            found = await asyncio.gather(*map(self._is_stored, rows))
+            lines.update(row.line for row, is_stored in zip(rows, found, strict=True) if not is_stored)
+        return lines
 
     async def _is_stored(self, row: Row) -> bool:
         found = await self._patience.call(partial(self._sink.values, row.key))
@@ -179,3 +195,15 @@ class _Loader:
         return not live or any(
             value.data in found or (found and value.content_type.startswith(COLLECTION_TYPES)) for value in live
         )
+
+
+def _batches(rows: Rows) -> Iterator[list[Row]]:
+    batch: list[Row] = []
+    begin = rows.offset
+    for row in rows:
+        if isinstance(row, Row):
+            batch.append(row)
+        if len(batch) == VERIFIED_TOGETHER or rows.offset - begin > BATCH_BYTES_MAX:
+            yield batch
+            batch, begin = [], rows.offset
+    yield batch

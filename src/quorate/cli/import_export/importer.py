@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import islice
 from typing import Protocol
 
@@ -39,6 +39,9 @@ IN_DOUBT = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
+
+InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
+"""Stores some rows of a batch in another way, and returns the others."""
 
 
 class _InDoubt(Exception):
@@ -68,6 +71,7 @@ class Importer:
         patience: Patience,
         concurrency: int = CONCURRENCY_DEFAULT,
         on_progress: Callable[[Progress], None] = lambda progress: None,
+        in_bulk: InBulk | None = None,
     ) -> None:
         self._rows = rows
         self._sink = sink
@@ -75,6 +79,7 @@ class Importer:
         self._patience = patience
         self._concurrency = concurrency
         self._on_progress = on_progress
+        self._in_bulk = in_bulk
         self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
         """What an earlier run may have sent."""
 
@@ -91,7 +96,7 @@ class Importer:
                     progress.sent_ms = int(time.time() * 1000)
                 progress.sent_line = max(progress.sent_line, self._rows.line)
                 self._journal.save()
-                rejected = await self._store(batch)
+                rejected = await self._store(batch if self._in_bulk is None else await self._in_bulk(batch))
                 if rejected:
                     self._journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)

@@ -190,7 +190,9 @@ class Restoring:
         else:
             stored = await together(self._stored(write) for write in writes)
         if all(stored):
-            return await self._counted(writes)
+            counted = await self._counted(writes)
+            missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])  # For a load.
+            return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
@@ -212,9 +214,9 @@ class Restoring:
         stored: list[bool] = []
         for (_, placement), group in groups.items():
             stored += [group[0].is_on_enough(list(found))] * len(group)
-            if all(member in found for member in placement.homes):
-                for write in group:
-                    write.is_new = write.key not in not_new
+            is_missed = not all(member in found for member in placement.homes)
+            for write in group:
+                write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
         return stored
 
     def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
@@ -310,7 +312,7 @@ def _timeout_ms(size_bytes: int) -> int:
 class _Restored:
     """One record, and where it belongs in this cluster."""
 
-    __slots__ = ("body", "bucket", "is_new", "is_paged", "key", "name", "placement", "record")
+    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record")
 
     def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
@@ -330,6 +332,8 @@ class _Restored:
         self.body = body
         self.record = record if body is restored[2] else decode_record(body)
         self.is_paged = is_paged(record)
+        self.is_missed = False
+        """A replica has not stored its block."""
         self.is_new = False
         """No replica held the key before, so nothing can hide the record."""
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.arguments import integer
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.commands import loads
 from quorate.core.backups import KEEP_MAX, PAUSE_STAGES, Backups
 from quorate.core.causality.actor import EPOCH_MASK
 from quorate.core.errors import CallerError
@@ -48,7 +49,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
 
     `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long. `KV.RESTORE STAGED id`
-    is `RECORDS` for a staged bucket generation.
+    is `RECORDS` for a staged bucket generation. `ROWS` and `CHECK` are for `bucket load` (`loads`).
     """
     action, rest, staged = arguments[1].upper(), arguments[2:], 0
     if action == b"STAGED":
@@ -63,6 +64,10 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
             return
         epoch = integer(rest[0], "the epoch", 0, EPOCH_MASK)
         connection.store.begin_restore(bucket, epoch, connection.pending_reply().tell)
+    elif action == b"ROWS" and len(rest) == 5:
+        loads.store_rows(connection, arguments)
+    elif action == b"CHECK" and len(rest) == 3:
+        loads.check_rows(connection, arguments)
     elif action == b"RECORDS" and rest and len(rest) % 2 == 0 and len(rest) <= 2 * RESTORE_BATCH_RECORDS_MAX:
         records = [(*split_name(name), body) for name, body in zip(rest[::2], rest[1::2], strict=True)]
         records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in records]

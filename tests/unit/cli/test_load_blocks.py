@@ -1,0 +1,101 @@
+"""The blocks of `bucket load`, from the command's side to the replicas."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.api.resp.server import RespServer
+from quorate.cli.common.retry import Patience
+from quorate.cli.data.load_blocks import LoadBlocks
+from quorate.cli.import_export.export_format import Value
+from quorate.cli.import_export.rows import Row
+from quorate.client.wire.protocol import Command
+from quorate.core.errors import CallerError
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.node.test_bucket_generations import done, step
+from tests.unit.node.test_late_writes import call
+from tests.unit.resp_session import Session, command
+
+
+class Load:
+    """A load of the bucket `b` through node 1."""
+
+    def __init__(self, cluster: MembershipCluster) -> None:
+        self.cluster = cluster
+        self.staged = done(step(cluster, "stage"))["staged"]
+        access: Any = SimpleNamespace(calls=self)
+        self.blocks = LoadBlocks(access, b"b", self.staged, Patience())
+
+    async def execute(self, sent: Command, bucket: bytes, timeout_ms: None) -> bytes:
+        return self.send(sent.head)
+
+    def send(self, payload: bytes) -> bytes:
+        cluster = self.cluster
+        session = Session(server=RespServer(cluster.nodes[1], cluster.ports[1], cluster.ports[1]))
+        session.connection.data_received(payload)
+        cluster.run_until(lambda: bool(session.transport.written), "the command is answered")
+        if session.transport.written[0].startswith(b"-ERR"):
+            raise CallerError(session.transport.written[0].decode())
+        reply: bytes = session.replies()[0]
+        return reply
+
+    def store(self, *rows: Row) -> list[Any]:
+        """Returns the rows that are left for puts."""
+        return asyncio.run(self.blocks.store(list(rows)))
+
+
+def row(line: int, key: bytes, data: bytes = b"v", content_type: str = "", expires_ms: int | None = None) -> Row:
+    return Row(line, key, [Value(data, content_type, expires_ms)])
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_each_key_gets_its_last_row_and_can_be_written_afterwards(conflicts: str) -> None:
+    cluster = MembershipCluster(4)
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts, "ttl": "500"})))
+    cluster.until_steady()
+    load = Load(cluster)
+    first = [row(line, b"k%d" % line) for line in range(300)]
+    last = [row(300, b"k0", b"older"), row(301, b"k0", b"7"), row(302, b"kept", expires_ms=0)]
+    last.append(row(303, b"own", expires_ms=cluster.ports[1].wall_ms() + 100_000_000_000))
+    assert load.store(*first) == load.store(*last) == []
+    assert asyncio.run(load.blocks.unconfirmed(first + last)) == [first[0], last[0]]
+    done(step(cluster, "swap", load.staged))
+    assert (cluster.values(2, b"k0"), call(cluster, "DBSIZE")) == ([b"7"], 302)
+    by_bucket, never, own = (call(cluster, "TTL", name) for name in ("b:k1", "b:kept", "b:own"))
+    assert 400 < by_bucket <= 500 < own and never == -1
+    assert (call(cluster, "INCR", "b:k0"), call(cluster, "DEL", "b:k1"), cluster.values(3, b"k1")) == (8, 1, [])
+
+
+def test_a_key_that_was_put_is_put_again() -> None:
+    load = Load(MembershipCluster())
+    collection, later = row(1, b"k", b"[]", "application/vnd.quorate.set+json"), row(3, b"k")
+    assert load.store(collection, row(2, b"plain")) == [collection]
+    assert load.store(later, row(4, b"plain")) == [later]
+
+
+@pytest.mark.parametrize("obstacle", ["killed", "silent", "level 2", "regions", "bad row"])
+def test_rows_are_put_unless_all_replicas_get_their_block(obstacle: str) -> None:
+    regions = ("eu", "us") if obstacle == "regions" else ("",)
+    cluster = MembershipCluster(3 * len(regions), level=2 if obstacle == "level 2" else 3, regions=regions)
+    load = Load(cluster)
+    if obstacle == "killed":
+        cluster.kill(3)
+    elif obstacle == "silent":
+        cluster.muted.add(3)
+    rows = [row(1, b"k", content_type="\n" * (obstacle == "bad row"))]
+    assert load.store(*rows) == rows
+
+
+@pytest.mark.parametrize("rows", [b"\xc1", [(b"k" * 100_000, b"v", b"", None)], [(b"k", b"v", b"", -1)], [b"k"]])
+def test_a_bad_block_is_refused(rows: Any) -> None:
+    load = Load(MembershipCluster(1))
+    packed = rows if isinstance(rows, bytes) else msgspec.msgpack.encode(rows)
+    for words in (("ROWS", "b", load.staged, 1, 1), ("CHECK", "b", load.staged)):
+        with pytest.raises(CallerError):
+            load.send(command("KV.RESTORE", *words, packed))
