@@ -155,6 +155,8 @@ def test_a_key_that_the_coordinator_has_missed_leaves_the_batch_alone() -> None:
 @pytest.mark.parametrize("w", [1, 2, 3])
 def test_puts_wait_for_their_own_w(w: int) -> None:
     cluster = SmallCluster(options=ALWAYS)
+    start(cluster, puts(b"first", [b"other"], w=w))  # With w=1, the first put waits for an answer from a peer.
+    cluster.world.run(10)
     cluster.delay_ms = {2: 5, 3: 20}
     replies = start(cluster, [*puts(b"v", KEYS[:4], w=w), *puts(b"v", KEYS[4:], w=3)])
     for needed, wait_ms in ((1, 2), (2, 15), (3, 30)):
