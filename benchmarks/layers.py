@@ -30,15 +30,16 @@ LAYERS: dict[str, str] = {
     r"causality___context",
     "coordinator: plan, causality, tally": r"coordinator___|put_operation|get_operation|put_plan|_batches___|"
     r"batch___|outcomes___|evidence|_tally___|"
-    r"dotted_version|version_vectors|actor___|hybrid_logical|node___view|keyspace|requests___|node___context|measures",
+    r"dotted_version|version_vectors|actor___|hybrid_logical|node___view|keyspace|requests___|new_versions|measures",
     "records: cache, envelope, trees, commit": r"records___|record_cache|envelope|merkle|commit_queue|record___|"
-    r"storage___trees",
+    r"storage___trees|recent_operations|decoded_records|aliases___",
     "replica": r"replica___",
     "peers: frames, messages, dispatch": r"transport___|framing|codec|age___|dispatch|tcp___",
     "client: commands, routing, streams": r"commands___|routing|streams|asynchronous|protocol___|values___",
     "load generator: loop, histogram": r"arrivals|histogram",
 }
 ENGINE = "engine: RocksDB"
+TLS = "TLS: OpenSSL"
 _FRAME = re.compile(r"^\s*[0-9a-f]+ (\S+) \((.*)\)$")
 
 
@@ -116,6 +117,8 @@ def layer_of(stack: list[str]) -> str:
             return KERNEL
         if "rocksdict" in library:
             return ENGINE
+        if "ssl" in library or "libcrypto" in library:
+            return TLS
         if name.startswith(("CPyDef_", "CPyPy_")):
             for layer, pattern in LAYERS.items():
                 if re.search(pattern, name):
