@@ -94,7 +94,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     """The configuration of the seed that `streams` belong to."""
     rng = streams.stream("options")
     durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
-    options_of_nodes = _options_of_nodes(rng, _has_bursts(streams, options))
+    options_of_nodes = _options_of_nodes(rng, has_bursts(streams, options))
     next_day = rng.chance(0.3)
     calm_ms = CALM_MS if rng.chance(0.5) else 0
     strict: tuple[bytes, ...] = (rng.choice((BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS)),)
@@ -162,7 +162,7 @@ def _layout(rng: SeededRng, nodes: int) -> Layout:
     return Layout(rng.choice(PARTITIONS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
 
 
-def _has_bursts(streams: Streams, options: SimOptions) -> bool:
+def has_bursts(streams: Streams, options: SimOptions) -> bool:
     """A planted bug is either in batches or in single requests, and its hunt runs the code that has it."""
     if options.mutant:
         return "batch" in options.mutant

@@ -35,6 +35,7 @@ from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.pages import paging
 from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.swarm import has_bursts
 from quorate_testing.sim.trace import Trace
 
 SECONDS_PER_ROUND: Final = 10
@@ -108,7 +109,11 @@ class MixedSimulation:
             trace=self.trace,
             observer=self.observer,
             options=paging(
-                NodeOptions(whole_record_bytes_max=rng.choice((0, 512)), anti_entropy_interval_ms=3_000),
+                NodeOptions(
+                    whole_record_bytes_max=rng.choice((0, 512)),
+                    anti_entropy_interval_ms=3_000,
+                    batch_requests_min=1 if has_bursts(self._streams, self.options) else 2,
+                ),
                 self.options.small_pages,
             ),
             layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
