@@ -17,8 +17,8 @@ from quorate.core.record_types import CellName, CellValue
 ASSIGN: Final = 0
 """Replace what the cell holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
 REMOVE: Final = 1
-"""Answered by 1 if there was anything, else 0. From feature level 3, a member of a sorted set is answered by its score
-instead of 1 if `value` is empty, not None."""
+"""Answered by 1 if there was anything, else 0. From feature level 3, an empty `value` marks a pop, which a sorted set
+answers by the member's score instead of 1."""
 ADD: Final = 2
 """Add a number to what the cell holds. Answered by the sum: text, if a fraction is added to text. What is added to a
 score, and the new score, may be infinite, so both are as `core.cells.score_of` has them."""

@@ -47,7 +47,7 @@ async def take(
             chosen = await cells.look(session, key, kind, partial(reader, chooser(session)), before_write=True)
             if not chosen:
                 return []
-            if removed := await _remove(session, key, list(chosen), taken, rescore is not None):
+            if removed := await _remove(session, key, list(chosen), taken):
                 return _results(chosen, rescore, removed)
         raise Failed(_MISSED)
 
@@ -72,7 +72,7 @@ async def take_many(
             chosen = dict(([one for one in found if one[0] not in others] or found)[:count])
             if not chosen:
                 return []
-            if removed := await _remove(session, key, list(chosen), taken, rescore is not None):
+            if removed := await _remove(session, key, list(chosen), taken):
                 return await slices.mapped(session, removed, partial(_results, chosen, rescore))
         raise Failed(_MISSED)
 
@@ -87,10 +87,10 @@ def _results(chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterab
 
 
 async def _remove(
-    session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]], with_scores: bool
+    session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]]
 ) -> list[tuple[bytes, Outcome]]:
     """The names that were still there, each with its outcome. They are in `taken` during the write."""
-    ask = b"" if with_scores and session.coordinates_edits(key) else None
+    ask = b"" if session.coordinates_edits(key) else None
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 
@@ -43,10 +43,23 @@ _Reply = Callable[[PutResult | Failure], None]
 
 
 def is_claim(request: object) -> bool:
-    """True for a claim or a release. All nodes send these to the first usable replica, even if it is slow."""
+    """True for a claim or a release."""
     if not isinstance(request, PutRequest) or not request.changes:
         return False
     return CLAIM_SOURCE <= request.changes[0].action <= RELEASE
+
+
+def needs_one_coordinator(request: PutRequest) -> bool:
+    """True if all nodes send `request` to the first usable replica, even if it is slow.
+
+    Nodes disagree on which replica is slow, and two coordinators could grant a claim twice, pop a member twice, or each
+    append to the same string.
+    """
+    changes = request.changes
+    if not changes:
+        return False
+    is_pop = changes[0].action == REMOVE and changes[0].value == b""
+    return is_pop or keeps_lifetime(changes) or is_claim(request)
 
 
 def may_wait(request: PutRequest) -> bool:

@@ -44,7 +44,7 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeat_reads, repeats
 from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.cell_operation import CellOperation
-from quorate.node.serving.claims import Claims, is_claim, may_wait
+from quorate.node.serving.claims import Claims, may_wait, needs_one_coordinator
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
@@ -341,7 +341,7 @@ class Coordinator:
     def _is_for_another(self, request: PutRequest, placement: Placement) -> bool:
         """True if another replica puts the writes of this key in order."""
         own = self.ports.number
-        if is_claim(request):
+        if needs_one_coordinator(request):
             return next((one for one in placement.replicas if one == own or self.peers.usable(one)), 0) != own
         return self.peers.in_order(placement.replicas)[:1] != [own]
 

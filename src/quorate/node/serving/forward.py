@@ -23,7 +23,7 @@ from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.core.transactions import is_ordinary
-from quorate.node.serving.claims import is_claim
+from quorate.node.serving.claims import needs_one_coordinator
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -80,7 +80,8 @@ class ForwardOperation:
         if not isinstance(request, PutRequest):
             candidates = coordinator.peers.nearest_first(placement.others, coordinator.peers.requests.next_turn())
         else:
-            candidates = list(placement.others) if is_claim(request) else coordinator.peers.in_order(placement.others)
+            is_fixed = bool(request.changes) and needs_one_coordinator(request)
+            candidates = list(placement.others) if is_fixed else coordinator.peers.in_order(placement.others)
             if coordinator.view.bucket(request.bucket).every_region:
                 waited_for = placement.keepers
         self.candidates = [member for member in candidates if coordinator.peers.usable(member)]

@@ -133,6 +133,14 @@ def test_edits_and_lifetimes_race_on_a_healthy_cluster() -> None:
         assert len(cluster.call(cluster.first, on_key(number, "KV.GET @"))[1]) == 1
 
 
+def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "SADD b:{k} a")
+    for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):
+        cluster.nodes[cluster.second].coordinator.peers.detector.slow[cluster.first] = 1
+        assert set(race(cluster, (0, cluster.first, line), (0, cluster.second, line))) == replies
+
+
 def test_pops_and_removals_of_ranges_race_on_a_healthy_cluster() -> None:
     cluster = Cluster()
     cluster.call(cluster.first, "SADD b:{k} a b c")
