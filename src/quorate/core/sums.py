@@ -139,7 +139,7 @@ def marks_after(
     """
     if not before and not new:
         return []
-    adds_marks = bool(new)
+    adds_marks, new = bool(new), new.copy()
     kept: dict[bytes, Cell] = {}
     for cell in before:
         mark = cell.value
@@ -147,7 +147,7 @@ def marks_after(
             _keep(kept, cell, mark, values, dot[0])
             if not mark.reset and mark.time < since and _last_time(mark, values) >= since:
                 # The next checkpoint would replace this one, and bring expired increments back.
-                new = [*new, Mark(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True)]
+                new.append(Mark(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True))
     for mark in new:
         _keep(kept, Cell(_name_of(mark, mark.reset), dot[0], dot[1], time, mark), mark, values, dot[0])
     cells = list(kept.values())
