@@ -77,6 +77,9 @@ CASES: dict[str, Case] = {
         *limit(),
     ),
     "get, conflicts=none": lambda key, _: ("KV.GET", f"none:{key}", *limit()),
+    "SET, conflicts=none": lambda key, _: ("SET", f"none:s{key}", VALUE),
+    "INCR, conflicts=none": lambda key, _: ("INCR", f"none:c{key}"),
+    "HSET, conflicts=none": lambda key, _: ("HSET", f"none:h{key}", "f0", os.urandom(100)),
 }
 APART = ", 16 connections"
 """Each request has its own connection. In the other cases, all share one."""
@@ -157,7 +160,7 @@ def measure(python: str, folder: Path, rounds: int) -> dict[str, float]:
         time.sleep(2)  # One tick under load would make a node time only some of its requests from then on.
         python.exchange([("KV.CLUSTER", "UNORDERED")])
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
-        clients = {name: redis if name.isupper() else apart if name.endswith(APART) else python for name in CASES}
+        clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in CASES}
         replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in CASES.items()}
         tell(nodes, "instrumentation", "on")
         for number, (name, case) in enumerate(CASES.items(), 1):
