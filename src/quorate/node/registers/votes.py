@@ -136,7 +136,7 @@ class RegisterVotes:
 
     def abstains(self, key: bytes) -> bool:
         """May this node have forgotten what it has promised about the register `key`, or accepted?"""
-        if (self._forgotten is not None and not self._is_new()) or self._rings.doubted:
+        if (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted:
             return True
         partitions = self._filling.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
