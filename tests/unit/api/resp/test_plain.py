@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from quorate.api.resp.call import handler_of
 from quorate.core import limits
 from quorate.core.store import Failure, LifetimeRequest
 from tests.unit.resp_session import Session, command
@@ -86,6 +88,28 @@ def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) 
         replies = alone.raw("SET", "k", "v", option, amount), with_get.raw("SET", "k", "v", option, amount, "GET")
         assert replies == (b"+OK\r\n", b"$-1\r\n") or replies[0] == replies[1]
         assert alone.call("PTTL", "k") == with_get.call("PTTL", "k")
+
+
+@pytest.mark.parametrize("before", [["DEL", "k"], ["SET", "k", 2**63 - 2], ["SET", "k", "x"], ["HSET", "k", "f", "v"]])
+def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(before: list[Any]) -> None:
+    amounts = ["1", "999999999", "9999999999", "0", "007", "-1", "1.5", ""]
+    fields = ["f", "", *["f" * (limits.CELL_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
+    for arguments in (
+        ["INCR", "k"],
+        ["DECR", "k"],
+        ["INCR", "k" * 5000],
+        ["HSET", "k", "f", "v", "g"],
+        *[[name, "k", amount] for name in ("INCRBY", "DECRBY") for amount in amounts],
+        *[["HSET", "k", field, "w"] for field in fields],
+    ):
+        direct, general = Session(), Session()
+        for session in (direct, general):
+            session.call(*before)
+        table, name = general.server.commands.all, arguments[0].encode()
+        with patch.dict(table, {name: table[name].handled_by(handler_of(table[name].run))}):
+            reply = general.raw(*arguments)
+        assert direct.raw(*arguments) == reply, arguments
+        assert direct.store.requests == general.store.requests
 
 
 def test_set_without_a_lifetime_takes_the_buckets() -> None:

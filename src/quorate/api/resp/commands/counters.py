@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
-from quorate.api.resp.command import WRITE
+from quorate.api.resp.command import WRITE, Command
+from quorate.api.resp.commands import plain
 from quorate.api.resp.options import INTEGER_MAX, float_amount, integer_amount
 from quorate.core.errors import CallerError
 from quorate.data.types import counters
@@ -25,10 +26,15 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
+def _adding(name: str, sign: int, arguments: int, summary: str) -> Command:
+    command = on_key(name, _add(sign), arguments, arguments, summary, WRITE, "string")
+    return command.handled_by(plain.add_or(sign, command.handler))
+
+
 COMMANDS = [
-    on_key("incr", _add(1), 2, 2, "Add 1 to a number", WRITE, "string"),
-    on_key("decr", _add(-1), 2, 2, "Subtract 1 from a number", WRITE, "string"),
-    on_key("incrby", _add(1), 3, 3, "Add to a number", WRITE, "string"),
-    on_key("decrby", _add(-1), 3, 3, "Subtract from a number", WRITE, "string"),
+    _adding("incr", 1, 2, "Add 1 to a number"),
+    _adding("decr", -1, 2, "Subtract 1 from a number"),
+    _adding("incrby", 1, 3, "Add to a number"),
+    _adding("decrby", -1, 3, "Subtract from a number"),
     on_key("incrbyfloat", incrbyfloat, 3, 3, "Add a fraction to a number", WRITE, "string"),
 ]

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.api.resp import long_replies, replies
-from quorate.api.resp.call import Call, DataCommand, on_key
+from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
 from quorate.api.resp.options import float_amount, integer_amount
 from quorate.core.cells import HASH
@@ -80,7 +81,9 @@ _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)
 _hscan: Final = scanning(HASH, replies.optional)
 
 COMMANDS = [
-    on_key("hset", hset, 4, ANY_NUMBER, "Set fields of a hash", WRITE, _GROUP),
+    on_key("hset", hset, 4, ANY_NUMBER, "Set fields of a hash", WRITE, _GROUP).handled_by(
+        plain.hset_or(handler_of(hset))
+    ),
     on_key("hmset", hmset, 4, ANY_NUMBER, "Set fields of a hash", WRITE, _GROUP),
     on_key("hsetnx", hsetnx, 4, 4, "Set a field of a hash if it does not exist", WRITE, _GROUP),
     on_key("hget", hget, 3, 3, "The value of a field", READ, _GROUP),

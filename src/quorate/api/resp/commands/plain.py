@@ -1,6 +1,7 @@
-"""The direct path of GET, and of SET with at most a lifetime: one request to the store, without a session.
+"""The direct path of the commonest commands: one request to the store, without a session.
 
-`RespConnection.start` has checked the rights. In transactions and scripts, these commands run as `strings` has them.
+It serves GET, SET with at most a lifetime, small increments, and HSET of one field. `RespConnection.start` has checked
+the rights. In transactions and scripts, these commands run as `strings`, `counters` and `hashes` have them.
 """
 
 from __future__ import annotations
@@ -9,6 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.pending_replies import PendingReply
+from quorate.core.cells import COUNTER, HASH
+from quorate.core.changes import ADD, ADDED, ASSIGN, Change
+from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data.lifetimes import BUCKET
 from quorate.data.types.cells import WRONG_TYPE
@@ -20,7 +24,7 @@ if TYPE_CHECKING:
 
 _UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9
-"""Any such number is a possible lifetime, in both units."""
+"""Any such number is a possible lifetime, in both units, and a possible increment."""
 
 
 class PendingGet(PendingReply):
@@ -42,6 +46,22 @@ class PendingGet(PendingReply):
 class PendingSet(PendingReply):
     def on_result(self, result: PutResult | Failure) -> None:
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
+
+
+class PendingIncrement(PendingReply):
+    def on_result(self, result: PutResult | Failure) -> None:
+        if isinstance(result, PutResult):
+            self.fill(replies.encode(result.outcomes[0], self.resp3))
+        else:
+            self.fill(replies.failure(result))
+
+
+class PendingField(PendingReply):
+    def on_result(self, result: PutResult | Failure) -> None:
+        if isinstance(result, PutResult):
+            self.fill(replies.integer(result.outcomes.count(ADDED)))
+        else:
+            self.fill(replies.failure(result))
 
 
 def get(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -70,9 +90,45 @@ def set_or(general: Handler) -> Handler:
     return handler
 
 
+def add_or(sign: int, general: Handler) -> Handler:
+    """The handler of INCR and INCRBY, or with the `sign` -1 of DECR and DECRBY. Unusual amounts go to `general`."""
+
+    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
+        amount = 1 if len(arguments) == 2 else _small_number(arguments[2])
+        if not amount:
+            general(connection, arguments)
+            return
+        bucket, key = connection.key(arguments[1])
+        pending = PendingIncrement(connection, connection.resp3)
+        connection.pending.append(pending)
+        connection.store.put(PutRequest(bucket, key, changes=(Change(ADD, COUNTER, sign * amount),)), pending.on_result)
+
+    return handler
+
+
+def hset_or(general: Handler) -> Handler:
+    """The handler of HSET. It leaves several fields, errors and oversized arguments to `general`."""
+
+    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
+        name, value = HASH + arguments[2], arguments[3]
+        size = len(name) + len(value)
+        if len(arguments) != 4 or len(name) > CELL_NAME_BYTES_MAX or size > CELLS_BYTES_MAX:
+            general(connection, arguments)
+            return
+        bucket, key = connection.key(arguments[1])
+        connection.held_bytes += size
+        pending = PendingField(connection, connection.resp3, size)
+        connection.pending.append(pending)
+        connection.store.put(PutRequest(bucket, key, changes=(Change(ASSIGN, name, value),)), pending.on_result)
+
+    return handler
+
+
 def _simple_ttl_ms(arguments: list[bytes]) -> int:
     """The lifetime if a valid EX or PX is the only option of this SET; otherwise 0."""
-    amount = arguments[-1]
-    if len(arguments) != 5 or len(amount) > _DIGITS_MAX or not amount.isdigit() or amount.startswith(b"0"):
-        return 0
-    return _UNITS_MS.get(arguments[3], 0) * int(amount)
+    return _UNITS_MS.get(arguments[3], 0) * _small_number(arguments[4]) if len(arguments) == 5 else 0
+
+
+def _small_number(text: bytes) -> int:
+    """0 unless `text` is a positive number of a few digits."""
+    return int(text) if len(text) <= _DIGITS_MAX and text.isdigit() and not text.startswith(b"0") else 0
