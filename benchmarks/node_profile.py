@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import signal
 import subprocess
 import tempfile
 from collections import Counter
@@ -33,14 +32,16 @@ def profile(title: str, addresses: Sequence[str], pids: Sequence[int], run: Call
     with tempfile.TemporaryDirectory() as folder:
         data = f"{folder}/perf.data"
         record = ["perf", "record", "-q", "-N", "-F999", "-ecpu-clock", "-o", data, "-p", ",".join(map(str, pids))]
-        with subprocess.Popen(record) as recorder:
-            try:
-                before, used_s = _requests(addresses), sum(map(cpu_s, pids))
-                operations = run()
-                cpu_us = 1e6 * (sum(map(cpu_s, pids)) - used_s) / operations
-                requests = _requests(addresses) - before
-            finally:
-                recorder.send_signal(signal.SIGINT)
+        # perf starts its command when it is ready, and records until that command's input is closed.
+        until_closed = ["--", "sh", "-c", "echo; read line"]
+        with subprocess.Popen([*record, *until_closed], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as recorder:
+            assert recorder.stdout is not None
+            if not recorder.stdout.readline():
+                raise SystemExit("`perf record` did not start")
+            before, used_s = _requests(addresses), sum(map(cpu_s, pids))
+            operations = run()
+            cpu_us = 1e6 * (sum(map(cpu_s, pids)) - used_s) / operations
+            requests = _requests(addresses) - before
         samples = subprocess.run(["perf", "script", "-i", data, "-Fip,dso"], capture_output=True, text=True, check=True)
     writes, reads = requests["put"] / operations, requests["get"] / operations
     say(f"{title}: {writes:.1f} writes and {reads:.1f} reads of keys, {cpu_us:.0f} µs of processor time")
