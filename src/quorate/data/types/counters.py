@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from quorate.core.cells import COUNTER
+from quorate.core.changes import ADD, Change
+from quorate.core.store import PutRequest
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
@@ -14,3 +16,8 @@ async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET
     total = await cells.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
     assert isinstance(total, (int, bytes))
     return total
+
+
+def addition(key: Key, amount: int) -> PutRequest:
+    """The request that `add` sends, for callers without a session. Its only outcome is the sum."""
+    return PutRequest(*key, changes=(Change(ADD, COUNTER, amount),))

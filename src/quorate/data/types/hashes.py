@@ -6,8 +6,10 @@ from collections.abc import Iterable, Sequence
 from typing import cast
 
 from quorate.core.cells import HASH, value_of, values
-from quorate.core.changes import ADDED, IF_ABSENT
+from quorate.core.changes import ADDED, ASSIGN, IF_ABSENT, Change
+from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
 from quorate.core.record_types import Cells
+from quorate.core.store import PutRequest
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
@@ -32,6 +34,14 @@ async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
 async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:
     """Returns how many fields are new."""
     return (await cells.assign(session, key, HASH, fields)).count(ADDED)
+
+
+def assignment(key: Key, field: bytes, value: bytes) -> PutRequest | None:
+    """The request that `assign` sends for one field, for callers without a session. None: it is too large."""
+    name = HASH + field
+    if len(field) > CELL_NAME_BYTES_MAX or len(name) + len(value) > CELLS_BYTES_MAX:
+        return None
+    return PutRequest(*key, changes=(Change(ASSIGN, name, value),))
 
 
 async def assign_if_absent(session: Session, key: Key, field: bytes, value: bytes) -> bool:

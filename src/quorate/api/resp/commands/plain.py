@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.pending_replies import PendingReply
-from quorate.core.cells import COUNTER, HASH
-from quorate.core.changes import ADD, ADDED, ASSIGN, Change
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
+from quorate.core.changes import ADDED
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data.lifetimes import BUCKET
 from quorate.data.types.cells import WRONG_TYPE
+from quorate.data.types.counters import addition
+from quorate.data.types.hashes import assignment
 from quorate.data.types.strings import latest
 
 if TYPE_CHECKING:
@@ -98,10 +98,10 @@ def add_or(sign: int, general: Handler) -> Handler:
         if not amount:
             general(connection, arguments)
             return
-        bucket, key = connection.key(arguments[1])
+        request = addition(connection.key(arguments[1]), sign * amount)
         pending = PendingIncrement(connection, connection.resp3)
         connection.pending.append(pending)
-        connection.store.put(PutRequest(bucket, key, changes=(Change(ADD, COUNTER, sign * amount),)), pending.on_result)
+        connection.store.put(request, pending.on_result)
 
     return handler
 
@@ -110,16 +110,16 @@ def hset_or(general: Handler) -> Handler:
     """The handler of HSET. It leaves several fields, errors and oversized arguments to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        name, value = HASH + arguments[2], arguments[3]
-        size = len(name) + len(value)
-        if len(arguments) != 4 or len(name) > CELL_NAME_BYTES_MAX or size > CELLS_BYTES_MAX:
+        field, value = arguments[2], arguments[3]
+        request = assignment(connection.key(arguments[1]), field, value) if len(arguments) == 4 else None
+        if request is None:
             general(connection, arguments)
             return
-        bucket, key = connection.key(arguments[1])
+        size = len(field) + len(value)
         connection.held_bytes += size
         pending = PendingField(connection, connection.resp3, size)
         connection.pending.append(pending)
-        connection.store.put(PutRequest(bucket, key, changes=(Change(ASSIGN, name, value),)), pending.on_result)
+        connection.store.put(request, pending.on_result)
 
     return handler
 
