@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial, reduce
 from typing import Any, Final, NamedTuple
 
@@ -46,6 +47,7 @@ from quorate.node.view import ClusterView
 log = logging.getLogger(__name__)
 
 RETRY_MS: Final = 100.0
+DISK_RETRY_MS: Final = 5_000.0
 TIMEOUT_MS: Final = 2_000
 COPIES_IN_FLIGHT_MAX: Final = 32
 CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
@@ -106,8 +108,15 @@ class Conversion:
         self._rank = None
 
     async def _walk(self, bucket: bytes, rank: RingRank) -> None:
-        try:
+        with suppress(_PlanEnded):
             await self._next_turn(rank, 0)
+            while not await self._spread_store(bucket, rank):
+                await self._next_turn(rank, DISK_RETRY_MS)
+            self._plan_filling.on_converted(rank)
+
+    async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
+        """False if the disk failed on the way. Raises `_PlanEnded`."""
+        try:
             await self._spread_hints(rank)
             start: bytes | None = b""
             while start is not None:
@@ -115,12 +124,10 @@ class Conversion:
                 await admission(self._ports, self._load.background, len(copies) // SCAN_RECORDS_PER_OPERATION)
                 await self._spread_all(await self._unsettled(copies, rank), rank)
                 await self._next_turn(rank, 0)
-        except _PlanEnded:
-            return
         except StorageError as error:
-            log.error("cannot change conflicts, because this node cannot read its records: %s", error)
-            return
-        self._plan_filling.on_converted(rank)
+            log.error("the change of conflicts waits, because this node cannot read its records: %s", error)
+            return False
+        return True
 
     async def _next_turn(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""

@@ -15,6 +15,7 @@ from quorate.core.buckets import DEFAULTS, BucketProperties
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.cells import COUNTER
 from quorate.core.changes import ADD, IF_ABSENT, Change
+from quorate.core.errors import StorageError
 from quorate.core.hints import unpack_hint
 from quorate.core.merged_records import merged_records
 from quorate.core.messages import HoldsAsk, Message
@@ -657,3 +658,21 @@ def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
     cluster.world.run(500)
     assert cluster.values(first, b"k", r=3) == ([b"5"] if rewritten else [])
     assert cluster.values(first, b"other", r=3) == [b"v"]
+
+
+def test_a_change_goes_on_when_a_disk_can_be_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = started()
+    cluster.put(1, b"k", b"v", w=3)
+    scans = []
+
+    def failing_scan(*arguments: Any) -> None:
+        scans.append(arguments)
+        raise StorageError("EIO: input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.engines[2], "scan", failing_scan)
+        cluster.begin_change(1, "lww")
+        cluster.run_until(lambda: bool(scans) and cluster.nodes[2].view.converting is not None, "the disk fails")
+        cluster.world.run(100)
+    cluster.run_until(lambda: {cluster.mode(number) for number in cluster.running()} == {"lww"}, "the change ends")
+    assert cluster.shown(2, b"k") == b"v"
