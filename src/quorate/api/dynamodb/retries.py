@@ -26,7 +26,15 @@ _ENTRY_BYTES: Final = 500
 """The memory of an entry with an empty reply."""
 _DECODED_FACTOR: Final = 8
 """A document takes about so many times the memory of its JSON."""
-_WRITES: Final = (".PutItem", ".UpdateItem", ".DeleteItem", ".BatchWriteItem", ".CreateTable", ".DeleteTable")
+_WRITES: Final = (
+    ".PutItem",
+    ".UpdateItem",
+    ".DeleteItem",
+    ".BatchWriteItem",
+    ".TransactWriteItems",
+    ".CreateTable",
+    ".DeleteTable",
+)
 _TEMPORARY: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8
 _NUMBER: Final = re.compile(r"attempt=([0-9]{1,9})")

@@ -20,8 +20,10 @@ from quorate.core.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.keys import Key
 from quorate.data.tables import reads, writes
 from quorate.data.tables.expressions.syntax import Constant
+from quorate.data.tables.receipts import RECEIPTS_LEVEL
 from quorate.data.tables.storage import ITEMS, load
-from quorate.data.tables.writes import Cancelled, Token, Write
+from quorate.data.tables.tokens import Token
+from quorate.data.tables.writes import Cancelled, Write
 
 T = TypeVar("T")
 
@@ -82,7 +84,8 @@ def _token_of(call: Call, request: Document) -> Token | None:
     if "ClientRequestToken" not in request:
         return None
     digest = hashlib.sha256(msgspec.json.encode(request["TransactItems"], order="sorted")).hexdigest()
-    return Token(f"{call.session.account.name}/{request['ClientRequestToken']}".encode(), digest)
+    attempt = call.attempt if call.catalog.node.level() >= RECEIPTS_LEVEL else None
+    return Token(f"{call.session.account.name}/{request['ClientRequestToken']}".encode(), digest, attempt)
 
 
 def _without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:

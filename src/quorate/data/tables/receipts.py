@@ -33,7 +33,7 @@ RECEIPTS_LEVEL: Final = 3
 RECEIPTS_BYTES_MAX: Final = 16 * KIB
 """Of one item: about 350 receipts with empty replies."""
 _LATEST_KEPT: Final = 32
-_KEY_LIFETIME_MS: Final = 24 * 3_600_000
+KEY_LIFETIME_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
 _RECEIPT_BYTES: Final = 44
 """Without its reply."""
@@ -137,7 +137,7 @@ class _Guard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _trimmed(self._receipts, new), _KEY_LIFETIME_MS)
+        await store(inside, self.key, _trimmed(self._receipts, new), KEY_LIFETIME_MS)
 
 
 def _trimmed(receipts: _Receipts, new: _Receipt) -> _Receipts:

@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-import msgspec
-
 from quorate.core.store import Failure
-from quorate.core.tables import TOKEN_BUCKET, limits
+from quorate.core.tables import limits
 from quorate.core.tables.errors import TableError, invalid, not_found
 from quorate.core.tables.table import Table, is_too_large
 from quorate.core.tables.values import Item
@@ -29,7 +27,6 @@ from quorate.data.tables.storage import ITEMS, load, store, transact
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"
-_DIGESTS: Final = msgspec.json.Decoder(str)
 _ATTEMPTS: Final = 3
 
 
@@ -72,28 +69,6 @@ class Guard(Protocol):
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
         """Record that they are done."""
         ...
-
-
-class Token(NamedTuple):
-    """The `Guard` that a `ClientRequestToken` stands for. `TOKEN_BUCKET` must be prepared."""
-
-    name: bytes
-    digest: str
-    """Of the request."""
-
-    @property
-    def key(self) -> Key:
-        return TOKEN_BUCKET, self.name
-
-    async def stops(self, inside: Session) -> bool:
-        digest = await load(inside, self.key, _DIGESTS)
-        if digest not in (None, self.digest):
-            message = "The request uses the same client token as a previous, but non-identical request."
-            raise TableError("IdempotentParameterMismatchException", message)
-        return digest is not None
-
-    async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        await store(inside, self.key, self.digest, limits.TOKEN_LIFETIME_MS)
 
 
 class Cancelled(TableError):

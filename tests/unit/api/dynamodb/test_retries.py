@@ -13,6 +13,7 @@ from quorate.api.dynamodb.retries import Retries
 from quorate.core import steps
 from quorate.data.session import Operation, Session
 from quorate.data.tables import receipts
+from tests.unit.api.dynamodb.test_transactions import add
 from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
 
@@ -153,3 +154,33 @@ def test_a_retry_counts_once_although_a_clock_is_wrong(wrong_node: int, hours: i
     cluster.ports[wrong_node].skew_ms = hours * 3_600_000
     assert [client.ask("x", 1), client.ask("y", 1, node=2), client.ask("x", 2, node=3)] == [200] * 3
     assert client.count() == 2
+
+
+def transact(cluster: TableCluster, node: int, attempt: receipts.Attempt, amount: int = 1) -> int:
+    replies = cluster.send(
+        "TransactWriteItems", {"TransactItems": [add("a", amount)], "ClientRequestToken": "t"}, node, attempt=attempt
+    )
+    cluster.until(lambda: replies)
+    return replies[0].status
+
+
+@pytest.mark.parametrize("hours", [-13, 1])
+@pytest.mark.parametrize("wrong_node", [1, 2, 3])
+@pytest.mark.parametrize("are_retries", [(False, True), (True, False)])
+def test_a_transaction_counts_once_although_a_clock_is_wrong(
+    wrong_node: int, hours: int, are_retries: tuple[bool, bool]
+) -> None:
+    client = Client(cluster := TableCluster())
+    cluster.ports[wrong_node].skew_ms = hours * 3_600_000
+    for node, is_retry in enumerate(are_retries, start=1):
+        assert transact(cluster, node, receipts.Attempt("x", is_retry)) == 200
+    assert client.count() == 1
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_token_stops_other_requests_for_ten_minutes(level: int) -> None:
+    client = Client(cluster := TableCluster(1, level=level))
+    statuses = [transact(cluster, 1, receipts.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]]
+    assert (statuses, client.count()) == ([200, 200, 400], 1)
+    cluster.wait(hours=0.2)
+    assert (transact(cluster, 1, receipts.Attempt("later", is_retry=True)), client.count()) == (200, 2)

@@ -1,0 +1,65 @@
+"""Makes a transaction with a `ClientRequestToken` count once. It commits together with a key in `TOKEN_BUCKET`.
+
+A token is free again after ten minutes, by the nodes' clocks. The key also has the id of the request, and stays for a
+day. So a retry of that very request is recognised even if a clock is wrong by hours.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from quorate.core.tables import TOKEN_BUCKET
+from quorate.core.tables.errors import TableError
+from quorate.core.tables.limits import TOKEN_LIFETIME_MS
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.tables.receipts import KEY_LIFETIME_MS, Attempt
+from quorate.data.tables.storage import load, store
+from quorate.data.tables.writes import Written
+
+
+class _Use(msgspec.Struct, array_like=True):
+    """A stored format, from `RECEIPTS_LEVEL`. The other one is the digest alone, which expires after ten minutes."""
+
+    digest: str
+    request_id: str
+    at_ms: int
+    by_retry: bool
+
+
+_USES: Final[msgspec.json.Decoder[str | _Use]] = msgspec.json.Decoder(str | _Use)
+
+
+class Token(NamedTuple):
+    """A `writes.Guard`. `TOKEN_BUCKET` must be prepared."""
+
+    name: bytes
+    digest: str
+    """Of the request."""
+    attempt: Attempt | None
+    """Must be None below `RECEIPTS_LEVEL`."""
+
+    @property
+    def key(self) -> Key:
+        return TOKEN_BUCKET, self.name
+
+    async def stops(self, inside: Session) -> bool:
+        used, attempt = await load(inside, self.key, _USES), self.attempt
+        if isinstance(used, _Use):
+            if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):
+                return True
+            used = used.digest if inside.now_ms() - used.at_ms < TOKEN_LIFETIME_MS else None
+        if used not in (None, self.digest):
+            message = "The request uses the same client token as a previous, but non-identical request."
+            raise TableError("IdempotentParameterMismatchException", message)
+        return used is not None
+
+    async def note(self, inside: Session, results: Sequence[Written]) -> None:
+        if self.attempt is None:
+            await store(inside, self.key, self.digest, TOKEN_LIFETIME_MS)
+        else:
+            use = _Use(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
+            await store(inside, self.key, use, KEY_LIFETIME_MS)
