@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
-from quorate.core.store import Failure
+from quorate.core.pages.selections import BEING_SELECTED
+from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 
@@ -61,6 +62,17 @@ def handler_of(run: DataCommand) -> Handler:
         call.run(run(call, arguments), call.reply)
 
     return handler
+
+
+def repeat_if_unprepared(
+    connection: RespConnection, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
+) -> None:
+    """A write on the direct path has failed. If it only has to wait for a pass over its collection, a session waits."""
+    if failure.message != BEING_SELECTED:
+        reply(failure)
+        return
+    session = Session(connection.server.database)  # The command's rights were checked when it began.
+    session.run(session.put(request), reply)
 
 
 def on_keys(

@@ -9,6 +9,7 @@ import pytest
 
 from quorate.api.resp.call import handler_of
 from quorate.core import limits
+from quorate.core.pages.selections import BEING_SELECTED
 from quorate.core.store import Failure, LifetimeRequest
 from tests.unit.resp_session import Session, command
 
@@ -110,6 +111,16 @@ def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(befo
             reply = general.raw(*arguments)
         assert direct.raw(*arguments) == reply, arguments
         assert direct.store.requests == general.store.requests
+
+
+@pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"]])
+def test_a_direct_write_is_repeated_only_while_its_collection_is_being_prepared(arguments: list[str]) -> None:
+    session = Session()
+    session.store.fail_next = [Failure("unknown", "may be done")]
+    assert session.error(*arguments) == "UNKNOWN may be done"
+    session.store.fail_next = [Failure("overloaded", BEING_SELECTED)] * 3
+    assert session.call(*arguments) == 1
+    assert len(session.store.requests) == 5
 
 
 def test_set_without_a_lifetime_takes_the_buckets() -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp import replies
+from quorate.api.resp.call import repeat_if_unprepared
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.core.changes import ADDED
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
@@ -48,20 +49,27 @@ class PendingSet(PendingReply):
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
 
 
-class PendingIncrement(PendingReply):
+class PendingChange(PendingReply):
+    """An increment, which replies with the sum, or else an HSET."""
+
+    def __init__(self, connection: RespConnection, request: PutRequest, is_increment: bool, held_bytes: int) -> None:
+        super().__init__(connection, connection.resp3, held_bytes)
+        self.request = request
+        self.is_increment = is_increment
+
     def on_result(self, result: PutResult | Failure) -> None:
         if isinstance(result, PutResult):
+            self.on_last_result(result)
+        else:
+            repeat_if_unprepared(self.connection, self.request, result, self.on_last_result)
+
+    def on_last_result(self, result: PutResult | Failure) -> None:
+        if not isinstance(result, PutResult):
+            self.fill(replies.failure(result))
+        elif self.is_increment:
             self.fill(replies.encode(result.outcomes[0], self.resp3))
         else:
-            self.fill(replies.failure(result))
-
-
-class PendingField(PendingReply):
-    def on_result(self, result: PutResult | Failure) -> None:
-        if isinstance(result, PutResult):
             self.fill(replies.integer(result.outcomes.count(ADDED)))
-        else:
-            self.fill(replies.failure(result))
 
 
 def get(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -99,7 +107,7 @@ def add_or(sign: int, general: Handler) -> Handler:
             general(connection, arguments)
             return
         request = addition(connection.key(arguments[1]), sign * amount)
-        pending = PendingIncrement(connection, connection.resp3)
+        pending = PendingChange(connection, request, True, 0)
         connection.pending.append(pending)
         connection.store.put(request, pending.on_result)
 
@@ -117,7 +125,7 @@ def hset_or(general: Handler) -> Handler:
             return
         size = len(field) + len(value)
         connection.held_bytes += size
-        pending = PendingField(connection, connection.resp3, size)
+        pending = PendingChange(connection, request, False, size)
         connection.pending.append(pending)
         connection.store.put(request, pending.on_result)
 
