@@ -608,6 +608,10 @@ class Renewal(_Message, frozen=True, tag=60):
     ring_version: Count
 
 
+class Stopping(_Message, frozen=True, tag=62):
+    """The sender is about to close its connections: send it no new requests. From feature level 3."""
+
+
 class WatchKey(_Message, frozen=True, tag=90):
     """Ask a replica for one `KeyChanged` when it holds a newer version than `seen`. From feature level 2."""
 
@@ -861,6 +865,7 @@ Message = (
     | RegisterAccept
     | RegisterReply
     | Renewal
+    | Stopping
     | DroppedAsk
     | DroppedReply
     | VacantAsk

@@ -52,6 +52,7 @@ from quorate.node.peers.page_transfer import PageTransfer
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.steps import run
+from quorate.node.peers.stopping import OrderlyStop
 from quorate.node.ports import Ports
 from quorate.node.registers.acceptor import Acceptor
 from quorate.node.registers.settling import Settling
@@ -528,6 +529,7 @@ class Node:
             messages.ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
+        self.announce_stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions).announce
         self.count: Callable[[str], None] = self.ports.count
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive

@@ -5,8 +5,8 @@ write anything: open the store, build the node, serve, and emit "ready". A refus
 and the next step, exits with code 1, and leaves nothing half created.
 
 Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): stop accepting clients, finish requests in flight for at
-most `DRAIN_MS`, notify the peers, cancel all timers, and close the store cleanly. A second signal ends the process
-immediately, which the store survives like any crash.
+most `DRAIN_MS`, finish those that peers have forwarded, cancel all timers, and close the store cleanly. A second signal
+ends the process immediately, which the store survives like any crash.
 
 A node that is no longer a member stops automatically. If it has handed over all its data, its directory is retired, and
 the exit code is 0. If it was removed, or another process runs as the same node, the exit code is 1.
@@ -284,7 +284,7 @@ class NodeProcess:
         settle_allocator()
         self._report_ready()
         await self._stopping.wait()
-        await _close((client_server, web_server), resp, http)
+        await _close((client_server, web_server), resp, http, node)
         lag.stop()
         recorder.stop()
         await transport.stop()
@@ -549,10 +549,13 @@ class NodeProcess:
         self._events.emit("peers", connected=connected)
 
 
-async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer) -> None:
+async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, node: Node) -> None:
     for port in ports:
         port.close()
     await asyncio.gather(drain(resp), drain(http))
+    announced = asyncio.Event()
+    node.announce_stop(lambda _: announced.set())
+    await announced.wait()
 
 
 def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -9,7 +10,8 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.client.wire.protocol import Command, Safety
 from quorate.core.buckets import BucketProperties
-from quorate.core.changes import IF_ABSENT, IF_PRESENT
+from quorate.core.cells import COUNTER
+from quorate.core.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.core.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.core.messages import FarWrite, HintedWrite, Message, Write
 from quorate.core.record import Context
@@ -488,6 +490,23 @@ def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once
     cluster.resume(first)
     cluster.get(first, KEY, r=3)
     assert cluster.do(second, write) == (2 if write.startswith("INCR") else 0)
+
+
+@pytest.mark.parametrize("after_ms", [10, 11, 12, 13])
+def test_a_coordinator_that_stops_in_order_leaves_no_write_unknown(after_ms: int) -> None:
+    cluster = Cluster(4, "siblings")
+    first, second, _ = cluster.replicas
+    replies: list[PutResult | Failure] = []
+    increment = PutRequest(b"b", KEY, changes=(Change(ADD, COUNTER, 1),))
+    for at_ms in range(40):
+        for node in (second, cluster.others[0]):
+            cluster.world.at(at_ms, partial(cluster.nodes[node].put, increment, replies.append))
+    cluster.world.run(after_ms)
+    cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+    cluster.world.run(100)
+    assert not cluster.ports[first].alive and list(map(kind_of, replies)) == ["done"] * 80
+    cluster.resume(first)
+    assert cluster.nodes[second].connected(first) and cluster.do(first, "GET b:k") == b"80"
 
 
 def test_a_repeat_that_no_region_has_seen_is_applied() -> None:

@@ -1,0 +1,63 @@
+"""A node that stops in order finishes the writes that other nodes have forwarded to it.
+
+In an always-writable bucket, a forwarded write without a reply has an unknown outcome and cannot be repeated. So the
+node first has its peers turn to other replicas. A peer's answer to the probe that follows comes after its last forward.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.core.messages import Probe, Stopping
+from quorate.node.load import Load
+from quorate.node.peers.introductions import Introductions
+from quorate.node.peers.peers import Peers
+from quorate.node.peers.steps import answers, pause, run
+from quorate.node.ports import Ports
+from quorate.node.view import ClusterView
+
+STOPPING_LEVEL: Final = 3
+PATIENCE_MS: Final = 500
+"""For the peers' answers, and again for the requests in flight."""
+LOOK_INTERVAL_MS: Final = 2
+AVOIDED_MS: Final = 5_000
+"""A peer that is still connected after this time has not stopped."""
+
+
+class OrderlyStop:
+    """Both sides, for one node."""
+
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, load: Load, introductions: Introductions) -> None:
+        self._introductions = introductions
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._load = load
+        peers.dispatch.register({Stopping: self._on_stopping})
+
+    def announce(self, done: Callable[[None], None]) -> None:
+        """Call `done` when the connections to the peers may be closed."""
+        run(self._announce(), done)
+
+    async def _announce(self) -> None:
+        if self._view.level < STOPPING_LEVEL:
+            return
+        peers, clock = self._peers, self._ports.clock
+        told = [
+            member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())
+        ]
+        await answers(peers, told, Probe, PATIENCE_MS)
+        ends_ms = clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(told)
+        while self._load.in_flight and clock.monotonic_ms() < ends_ms:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+
+    def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
+        """New requests avoid `member` until it connects again. Those in flight still wait for its replies."""
+        if self._peers.connected(member):
+            self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
+            self._ports.scheduler.call_later(AVOIDED_MS, lambda: self._use_again(member))
+
+    def _use_again(self, member: int) -> None:
+        if self._ports.transport.connected(member) and not self._peers.connected(member):
+            self._introductions.begin(member)
