@@ -40,6 +40,7 @@ from quorate.core.limits import (
 from quorate.core.membership.gossip import GossipMessage
 from quorate.core.membership.ring_consensus import RingMessage, RingValue
 from quorate.core.ranges import (
+    COUNT_MAX,
     Body,
     Bound,
     Bucket,
@@ -208,16 +209,21 @@ class ReadReply(_Reply, frozen=True, tag=4):
     body: Body = b""
 
 
+_BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
+"""The ids that follow it must be valid too, because replies carry them."""
+
+
 class ReadBatch(_Request, frozen=True, tag=190):
     """Confirm these digests. Stands for one `Read` each, with the ids that follow `id`. From feature level 3."""
 
+    id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
 
 
 class WriteBatch(_Message, frozen=True, tag=191):
     """Stands for one `Write` for each of `writes`, with the ids that follow `id`. From feature level 3."""
 
-    id: Count
+    id: _BatchId
     ring_version: Count
     writes: Annotated[
         list[tuple[WaitMs, StorageKey, Body, Small, Annotated[int, Meta(ge=NO_PREVIOUS)]]],
