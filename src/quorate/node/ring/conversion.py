@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
 from functools import partial, reduce
 from typing import Any, Final, NamedTuple
 
@@ -108,11 +107,13 @@ class Conversion:
         self._rank = None
 
     async def _walk(self, bucket: bytes, rank: RingRank) -> None:
-        with suppress(_PlanEnded):
+        try:
             await self._next_turn(rank, 0)
             while not await self._spread_store(bucket, rank):
                 await self._next_turn(rank, DISK_RETRY_MS)
-            self._plan_filling.on_converted(rank)
+        except _PlanEnded:
+            return
+        self._plan_filling.on_converted(rank)
 
     async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
         """False if the disk failed on the way. Raises `_PlanEnded`."""
