@@ -142,3 +142,27 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
     assert refusal(key_id, secret, "other") == "AccessDeniedException"
     user("delete", "shop")
     assert refusal(key_id, secret) == "UnrecognizedClientException"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", [(), ("--bucket", "dynamodb.things")], ids=["cluster", "bucket"])
+def test_a_replaced_table_reuses_no_position_of_its_stream(
+    make_cluster: MakeCluster, tmp_path: Path, scope: tuple[str, ...]
+) -> None:
+    cluster = make_cluster(2)
+    client = _SESSION.client("dynamodb", **options(cluster))
+    old = client.create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
+    client.put_item(TableName="things", Item=item(pk="saved"))
+    succeeded(cluster, "backup", str(tmp_path / "backups"))
+    client.put_item(TableName="things", Item=item(pk="undone"))
+
+    succeeded(cluster, "restore", str(tmp_path / "backups"), "--replace", *scope)
+    client.put_item(TableName="things", Item=item(pk="later"))
+
+    def keys(arn: str) -> list[str]:
+        return [record["dynamodb"]["Keys"]["pk"]["S"] for record in records(cluster, arn)]
+
+    new = client.describe_table(TableName="things")["Table"]["LatestStreamArn"]
+    assert (keys(old), keys(new)) == (["saved"], ["later"])
+    succeeded(cluster, "bucket", "rollback", "dynamodb.things")
+    assert keys(old) == ["saved", "undone"]

@@ -32,6 +32,7 @@ from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
+from quorate.cli.recovery.restored_streams import renew_streams
 from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import buckets_to_hold, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -168,6 +169,8 @@ def _replace(
         loader = _load(backup, source, target, node, password, left_out, staged)
         if loader.too_large:
             raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
+        buckets = {target} if target else {*backup.buckets, *backup.newest.cluster().buckets.buckets}
+        renew_streams(buckets, staged, node, password)
     return loader
 
 
