@@ -113,13 +113,13 @@ def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(befo
         assert direct.store.requests == general.store.requests
 
 
-@pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"]])
+@pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"], ["SET", "k", "v"]])
 def test_a_direct_write_is_repeated_only_while_its_collection_is_being_prepared(arguments: list[str]) -> None:
     session = Session()
     session.store.fail_next = [Failure("unknown", "may be done")]
     assert session.error(*arguments) == "UNKNOWN may be done"
     session.store.fail_next = [Failure("overloaded", BEING_SELECTED)] * 3
-    assert session.call(*arguments) == 1
+    assert session.call(*arguments) == (b"OK" if arguments[0] == "SET" else 1)
     assert len(session.store.requests) == 5
 
 

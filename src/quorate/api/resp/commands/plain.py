@@ -45,7 +45,15 @@ class PendingGet(PendingReply):
 
 
 class PendingSet(PendingReply):
+    request: PutRequest
+
     def on_result(self, result: PutResult | Failure) -> None:
+        if isinstance(result, PutResult):
+            self.fill(replies.OK)
+        else:
+            repeat_if_unprepared(self.connection, self.request, result, self.on_last_result)
+
+    def on_last_result(self, result: PutResult | Failure) -> None:
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
 
 
@@ -93,7 +101,8 @@ def set_or(general: Handler) -> Handler:
         connection.held_bytes += size
         pending = PendingSet(connection, connection.resp3, size)
         connection.pending.append(pending)
-        connection.store.put(PutRequest(bucket, key, value, "", None, 0, ttl_ms), pending.on_result)
+        pending.request = request = PutRequest(bucket, key, value, "", None, 0, ttl_ms)
+        connection.store.put(request, pending.on_result)
 
     return handler
 
