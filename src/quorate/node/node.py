@@ -529,7 +529,9 @@ class Node:
             messages.ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        self.announce_stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions).announce
+        hand_over = self.coordinator.claims.hand_over
+        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions, hand_over)
+        self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive

@@ -14,15 +14,18 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, Change, keeps_lifetime
+from quorate.core.keyspace import split_storage_key
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.node.peers.steps import Wait, together
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -83,6 +86,21 @@ class Claims:
         self._coordinator = coordinator
         self._claims: dict[bytes, _Claim] = {}
         """The oldest first."""
+        self._hands_over = False
+
+    def hand_over(self, timeout_ms: int) -> Awaitable[object]:
+        """Wait for the changes that are under way. New ones that can wait for a claim wait for the next coordinator."""
+        self._hands_over = True
+        keys = [key for key in self._coordinator.queues.waiting if self._is_always_writable(key)]
+        return together([Wait(partial(self._after_changes, key, timeout_ms)) for key in keys])
+
+    def _after_changes(self, key: bytes, timeout_ms: int, reply: _Reply) -> None:
+        _, bucket, own_key = split_storage_key(key)
+        behind = PutRequest(bucket, own_key, changes=(Change(CLAIM_SOURCE, b"", 0),))
+        self._coordinator.queues.do(key, behind, 1, timeout_ms, reply)
+
+    def _is_always_writable(self, key: bytes) -> bool:
+        return not self._coordinator.view.bucket_of(key).serialised
 
     def asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
         """A `reply` that repeats the request while it has to wait."""
@@ -113,6 +131,9 @@ class Claims:
                 del self._claims[key]
             reply(_YES if is_held else _NO)
             return True
+        if self._hands_over and may_wait(request) and not _is_repeat(request) and self._is_always_writable(key):
+            reply(_WAIT)
+            return True
         if claim is not None and not is_held and _conflicts(request, claim):
             if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + HOLD_MS:
                 reply(_WAIT)
@@ -142,8 +163,9 @@ class Claims:
 
 
 def _conflicts(request: PutRequest, claim: _Claim) -> bool:
-    if is_claim(request):
-        return True
-    # An earlier attempt may have been applied, and asking again would make it a new write.
-    is_repeat = request.repeated or (request.delivery is not None and request.delivery.attempt > 0)
-    return claim.is_source and may_wait(request) and not is_repeat
+    return is_claim(request) or (claim.is_source and may_wait(request) and not _is_repeat(request))
+
+
+def _is_repeat(request: PutRequest) -> bool:
+    """True if an earlier attempt may have been applied. Asking again would make it a new write."""
+    return request.repeated or (request.delivery is not None and request.delivery.attempt > 0)

@@ -141,6 +141,20 @@ def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node
         assert set(race(cluster, (0, cluster.first, line), (0, cluster.second, line))) == replies
 
 
+@pytest.mark.parametrize("stop_ms", range(10, 14))
+def test_no_append_is_lost_while_its_coordinator_stops_in_order(stop_ms: int) -> None:
+    cluster = Cluster("conflicts=lww")
+    first, others = cluster.first, [node for node in cluster.nodes if node != cluster.first]
+
+    def stop() -> None:
+        cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+
+    cluster.world.at(stop_ms, stop)
+    lengths = race(cluster, *[(at_ms, others[at_ms % 3], "APPEND b:{k} a") for at_ms in range(30)])
+    assert not cluster.ports[first].alive and sorted(lengths) == list(range(1, 31))
+    assert cluster.call(cluster.second, "STRLEN b:{k}") == 30
+
+
 def test_pops_and_removals_of_ranges_race_on_a_healthy_cluster() -> None:
     cluster = Cluster()
     cluster.call(cluster.first, "SADD b:{k} a b c")
