@@ -145,24 +145,32 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scope", [(), ("--bucket", "dynamodb.things")], ids=["cluster", "bucket"])
-def test_a_replaced_table_reuses_no_position_of_its_stream(
-    make_cluster: MakeCluster, tmp_path: Path, scope: tuple[str, ...]
-) -> None:
+def test_a_loaded_table_reuses_no_position_of_its_stream(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(2)
     client = _SESSION.client("dynamodb", **options(cluster))
     old = client.create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
+    bucket, backups, export = "dynamodb.things", str(tmp_path / "backups"), str(tmp_path / "things.jsonl")
     client.put_item(TableName="things", Item=item(pk="saved"))
-    succeeded(cluster, "backup", str(tmp_path / "backups"))
+    succeeded(cluster, "backup", backups)
+    succeeded(cluster, "export", bucket, export)
     client.put_item(TableName="things", Item=item(pk="undone"))
-
-    succeeded(cluster, "restore", str(tmp_path / "backups"), "--replace", *scope)
-    client.put_item(TableName="things", Item=item(pk="later"))
 
     def keys(arn: str) -> list[str]:
         return [record["dynamodb"]["Keys"]["pk"]["S"] for record in records(cluster, arn)]
 
-    new = client.describe_table(TableName="things")["Table"]["LatestStreamArn"]
-    assert (keys(old), keys(new)) == (["saved"], ["later"])
-    succeeded(cluster, "bucket", "rollback", "dynamodb.things")
+    def check_new_stream() -> None:
+        new = client.describe_table(TableName="things")["Table"]["LatestStreamArn"]
+        client.put_item(TableName="things", Item=item(pk="later"))
+        assert (keys(old), keys(new)) == (["saved"], ["later"])
+
+    succeeded(cluster, "restore", backups, "--replace")
+    check_new_stream()
+    succeeded(cluster, "bucket", "rollback", bucket)
     assert keys(old) == ["saved", "undone"]
+    for command in (("restore", backups, "--replace", "--bucket", bucket), ("bucket", "load", bucket, export)):
+        succeeded(cluster, *command)
+        check_new_stream()
+    for command in (("restore", backups, "--bucket", bucket), ("import", bucket, export)):
+        client.delete_table(TableName="things")
+        succeeded(cluster, *command)
+        check_new_stream()

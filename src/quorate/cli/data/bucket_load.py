@@ -27,6 +27,7 @@ from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Row, Rows
 from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
+from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.core.errors import CallerError
 
@@ -90,6 +91,7 @@ def load_command(
 
     with ExitStack() as pipes, replacing(name, node, password, force) as staged:
         rows = asyncio.run(load(staged, _Opener(name, key_field, layout, pipes).rows))
+        renew_streams([name], node, password, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
     show_document(document, as_json, _print)
 

@@ -29,6 +29,7 @@ from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fi
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
+from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.plain_text import printable, printable_json
@@ -151,6 +152,8 @@ def _import_rows(
         return journal.progress
 
     progress = asyncio.run(run())
+    if isinstance(rows, ExportRows):
+        renew_streams([name], node, password)
     journal_path.unlink(missing_ok=True)
     _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK

@@ -27,12 +27,12 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
 from quorate.cli.connections.staging import replacing
 from quorate.cli.exit_codes import NotFound
+from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
-from quorate.cli.recovery.restored_streams import renew_streams
 from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import buckets_to_hold, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -46,6 +46,7 @@ from quorate.core.limits import (
     RESTORE_BATCH_RECORDS_MAX,
 )
 from quorate.core.pages.layout import roots_in
+from quorate.core.tables.table import DESCRIPTION_KEY
 from quorate.server.backups.parts import Backup, chosen_backup
 from quorate.server.backups.reader import BackupReader
 
@@ -122,6 +123,8 @@ def restore_command(
         state = _state(backup, target, node, password) if merge else {}
         left_out = LeftOut(backup.newest.cluster(), state, resumes=bool(hold_writes))
         loader = (_replace if replace else _load)(backup, source, target, node, password, left_out)
+    if not replace:
+        renew_streams(loader.tables, node, password)
     left_out.report()
     if empty or replace or hold_writes:
         restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
@@ -169,8 +172,7 @@ def _replace(
         loader = _load(backup, source, target, node, password, left_out, staged)
         if loader.too_large:
             raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
-        buckets = {target} if target else {*backup.buckets, *backup.newest.cluster().buckets.buckets}
-        renew_streams(buckets, staged, node, password)
+        renew_streams(loader.tables, node, password, staged)
     return loader
 
 
@@ -257,6 +259,8 @@ class _Loader:
         self.outcomes: Counter[str] = Counter()
         """Of `core.restored_keys`."""
         self.too_large = 0
+        self.tables: list[bytes] = []
+        """The loaded buckets that may hold a DynamoDB table."""
         self._target = target
         self._patience = patience
         self._began = time.monotonic()
@@ -296,6 +300,8 @@ class _Loader:
             if self._left_out.skips(bucket, self._target or bucket):
                 continue
             name = canonical_name(self._target or bucket, key)
+            if key == DESCRIPTION_KEY:
+                self.tables.append(self._target or bucket)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
             elif roots_in(body):
