@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from quorate.core.buckets import needs_serialised
+from quorate.core.buckets import is_read_only, needs_serialised
 from quorate.core.changes import ALWAYS, IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import is_same_bucket_generation
@@ -63,6 +63,13 @@ def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
     becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)
     if becoming and not all(store.bucket_properties(bucket).serialised for bucket in buckets):
         raise Failed(CHANGING_KIND)
+
+
+def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
+    """Before writing several keys one by one: raise `CallerError` if a read-only bucket would stop that halfway."""
+    for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
+        if store.bucket_properties(bucket).read_only:
+            raise CallerError(is_read_only(bucket))
 
 
 def is_same_version(one: Context, other: Context) -> bool:

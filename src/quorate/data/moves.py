@@ -20,7 +20,7 @@ from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEE
 from quorate.core.pages.adoption import HAS_CHANGED, Adoption
 from quorate.core.record_types import Cells
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
-from quorate.data.keys import Key, require_lasting_kind
+from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_across
 
@@ -36,6 +36,7 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
     if session.workspace or source == target or session.spans([source, target]) or not _is_level_2(session):
         return await atomically_across(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
+    require_writable(session.store, [source, target])
     token = int(session.database.random() * 2**53)
     asked: list[Key] = []
     try:

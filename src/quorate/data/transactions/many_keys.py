@@ -19,7 +19,7 @@ from quorate.core.record import Context
 from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_lasting_kind
+from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import Attempts
@@ -57,6 +57,8 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     if not _can_be_atomic(session, keys):
         if 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX:
             require_lasting_kind(session.store, keys)
+        if len(keys) > 1 and session.workspace is None:
+            require_writable(session.store, keys)
 
         async def write_alone(write: PutRequest) -> bool:
             session.hold(-len(write.value))  # The put counts it from here on.

@@ -126,6 +126,14 @@ def test_a_flush_spares_read_only_buckets_a_running_load_and_the_keys_for_a_roll
     assert step("rollback")["staged"] == staged and ask(client, "GET", "carts:1") == b"1"
 
 
+@pytest.mark.parametrize("command", ["MSET carts:1 2 stock:1 2", "DEL carts:1 stock:1", "RENAME stock:1 carts:new"])
+def test_a_command_that_also_writes_a_read_only_bucket_changes_nothing(command: str) -> None:
+    client = filled(Clients(3, ALWAYS_WRITABLE))
+    ask(client, "KV.BUCKET", "stock", "read_only=true")
+    assert str(ask(client, *command.split())).startswith("ERR")
+    assert ask(client, "MGET", "carts:1", "stock:1", "carts:new") == [b"1", b"1", None]
+
+
 def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
     clients = Clients(1)
     client = filled(clients)
