@@ -172,9 +172,9 @@ def may_drop_marks(cells: Cells, written: list[Cell], now_ms: int) -> bool:
     return 2 * size_bytes > CELLS_BYTES_MAX or any(cell.time < old_before for cell in marks)
 
 
-def require_room_for_marks(count: int) -> None:
+def require_room_for_marks(count: int, name_bytes: int = 0) -> None:
     """Raise `CallerError` if no key can hold marks for so many sums. This check needs no page of a collection."""
-    if count * _MARK_BYTES > CELLS_BYTES_MAX:
+    if count * (_MARK_BYTES + name_bytes) > CELLS_BYTES_MAX:
         raise CallerError(_TOO_MANY_MARKS)
 
 

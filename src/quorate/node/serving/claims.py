@@ -22,9 +22,13 @@ from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, Change, keeps_lifetime
+from quorate.core.errors import CallerError, StorageError
 from quorate.core.keyspace import split_storage_key
+from quorate.core.pages.layout import CELL_BYTES, can_be_paged, is_paged, paged_in
+from quorate.core.pages.selections import foreign_sums
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.sums import require_room_for_marks
 from quorate.node.peers.steps import Wait, together
 
 if TYPE_CHECKING:
@@ -153,6 +157,9 @@ class Claims:
         if len(self._claims) >= CLAIMS_MAX:
             reply(_BUSY)
             return
+        if change.action == CLAIM_SOURCE and (refusal := self._cannot_be_removed(key)):
+            reply(refusal)
+            return
         self._claims.setdefault(key, _Claim(change.value, change.action == CLAIM_SOURCE, now_ms))
         if change.action == CLAIM_SOURCE and key in coordinator.queues.waiting:
             # A write that came earlier may take the value, so the move must read after it.
@@ -160,6 +167,22 @@ class Claims:
             coordinator.queues.do(key, behind, w, timeout_ms, reply)
         else:
             reply(_YES)
+
+    def _cannot_be_removed(self, key: bytes) -> Failure | None:
+        """A reset is refused if its marks do not fit (`core.sums`). A move must learn that before it copies."""
+        storage = self._coordinator.storage
+        try:
+            record, marker, _ = storage.records.previous(key)
+            if record is not None and is_paged(record):
+                actor = storage.new_versions.actor_of(record, marker)[0]
+                for top in [cell for cell in record.cells if can_be_paged(cell.name)]:
+                    paged = paged_in(top)
+                    require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - CELL_BYTES)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        except StorageError:
+            pass  # The move reads other replicas.
+        return None
 
 
 def _conflicts(request: PutRequest, claim: _Claim) -> bool:

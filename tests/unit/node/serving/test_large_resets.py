@@ -25,9 +25,10 @@ def test_a_hash_with_too_many_counters_of_another_node_is_removed_only_in_batche
         done = cluster.call(lambda reply, put=request: cluster.nodes[second].coordinator.put(put, reply, 1_000))
         assert isinstance(done, PutResult)
     cluster.world.run(100)
-    for line in ("DEL b:k", "SET b:k v", "EXPIRE b:k 100", "FLUSHDB"):
+    for line in ("DEL b:k", "SET b:k v", "EXPIRE b:k 100", "RENAME b:k b:new", "FLUSHDB"):
         assert str(cluster.do(first, line)).startswith("ERR"), line
     assert (cluster.do(second, "HLEN b:k"), cluster.do(second, "TTL b:k")) == (len(FIELDS), -1)
+    assert cluster.do(second, "EXISTS b:new") == 0
 
     replies: list[Any] = []
     add, assign = (Change(ADD, HASH + b"a", 1),), (Change(ASSIGN, HASH + b"b", b"v"),)
