@@ -103,6 +103,12 @@ STORIES = {
         ["None"],
         ["'a'"],
     ),
+    "a put can return after an edit only until it is answered": (
+        "siblings",
+        ["1 1-5: SET a → 'OK'", "1 2-4: APPEND b → 2", "1 6-7: APPEND c → 2", "2 8-9: KV.GET"],
+        ["[('ac', '', 0)]"],
+        ["[('a', '', 0), ('ac', '', 0)]"],
+    ),
     "an increment that an expired SET had not seen counts with the next": (
         "lww",
         ["1 1-2 eu: INCRBY 5 → 5", "1 10-11 us: SET 100 PX 9 → 'OK'", "1 50-51 eu: INCRBY 1 → 6", "2 60-61: GET"],

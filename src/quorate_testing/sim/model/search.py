@@ -136,22 +136,24 @@ def explain(history: Sequence[Operation]) -> Verdict:
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
-    # A put that is not answered yet can return after a DEL has removed it: its second round writes it again.
+    # A put that is not answered yet can return after a DEL or an edit has replaced it: its second round writes it again.
     for put in parts:
-        if put.round <= verdict.unexplained.round and _races_a_delete(put, parts):
+        if put.round <= verdict.unexplained.round and _may_return(put, parts):
             again = replace(put, follows=put, name=object())
             if (other := _Search([*parts, again]).verdict()).unexplained is None:
                 return other
     return verdict
 
 
-def _races_a_delete(put: Operation, history: Sequence[Operation]) -> bool:
-    """Is it a put without a context, during which a DEL reported that it removed something?"""
+def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
+    """Is it a put without a context, during which the string was edited, or a DEL removed something?"""
     words = put.commands[0]
-    if put.decided or words[0] not in ("SET", "KV.PUT") or "CTX" in words or put.replies != ["OK"]:
+    if put.decided or words[0] not in ("SET", "KV.PUT") or "CTX" in words or put.keeps_lifetime:
         return False
-    deletes = [one for one in history if one.commands[0][0] == "DEL" and one.replies == [1]]
-    return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in deletes)
+    if put.known and put.replies != ["OK"]:
+        return False
+    others = [one for one in history if one.keeps_lifetime or (one.commands[0][0] == "DEL" and one.replies == [1])]
+    return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in others)
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
@@ -220,6 +222,7 @@ class _Search:
             round: _mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
             for round in {one.round for one in history}
         }
+        self._decided_rounds = {one.round for one in history if "none" in one.conflicts}
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
@@ -251,7 +254,11 @@ class _Search:
     def _extend(self, done: int, common: State, recent: _Recent) -> bool:
         """Can the rest be explained? `common` is the state that all remaining operations see."""
         common, recent = self._fold(done, common, recent)
-        done = self._with_reads(done, common, recent)
+        while (with_reads := self._with_reads(done, common, recent)) != done:
+            done, unfolded = with_reads, recent
+            common, recent = self._fold(done, common, recent)  # The reads may have ended a round.
+            if recent == unfolded:
+                break
         if not self._known & ~done:
             return True
         if (done, common, recent) in self._failed:
@@ -275,6 +282,9 @@ class _Search:
         if any(self._is_hopeless(number, done) for number in ready):
             return []
         writes = [number for number in ready if self._writes >> number & 1]
+        if writes and self._history[writes[0]].round not in self._decided_rounds:
+            # A write need not come before one that had ended when it began: that one cannot have seen it.
+            writes = [i for i in writes if all(self._began_before[other] >> i & 1 for other in writes)]
         moves = [(i, happens) for i in writes for happens in (False, True) if happens or not self._history[i].known]
         if restarts := self._restarts.get(self._history[ready[0]].round, 0):
             Random(restarts + done).shuffle(moves)
