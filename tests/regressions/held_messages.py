@@ -47,7 +47,7 @@ class HoldingCluster(MembershipCluster):
         else:
             super().transmit(sender, target, message)
 
-    def hold(self, kind: type[Any], milliseconds: float) -> None:
+    def hold(self, kind: type[Any] | tuple[type[Any], ...], milliseconds: float) -> None:
         """Run on, and keep back what is sent of this kind meanwhile."""
         self.holds = lambda sender, target, message: isinstance(message, kind)
         self.world.run(milliseconds)

@@ -14,7 +14,7 @@ import pytest
 
 from quorate.core.envelope import unpack
 from quorate.core.keyspace import split_storage_key
-from quorate.core.messages import Write
+from quorate.core.messages import Write, WriteBatch
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
 from quorate.core.ring.transition import Stage
@@ -58,8 +58,9 @@ class Puts:
             request = PutRequest(b"b", key, b"new-" + key, w=W, timeout_ms=60_000)
             node = cluster.nodes[replicas[turn % len(replicas)]]
             node.put(request, lambda answer, key=key: self.answers.update({key: answer}))  # type: ignore[misc]
-        cluster.hold(Write, 3)
-        assert self.answers == {} and len(cluster.held) >= 2 * len(KEYS)
+        cluster.hold((Write, WriteBatch), 3)
+        writes = sum(len(message.writes) if isinstance(message, WriteBatch) else 1 for _, _, message in cluster.held)
+        assert self.answers == {} and writes >= 2 * len(KEYS)
 
     def acknowledged(self) -> list[bytes]:
         return [key for key, answer in self.answers.items() if isinstance(answer, PutResult)]

@@ -330,7 +330,7 @@ def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() ->
 
 
 def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list[str]:
-    """Kill a coordinator before each of the callbacks of a put, and let it write again before it hears of anybody."""
+    """Kill a coordinator before each of the callbacks of a put, and let it write again before it is repaired."""
     found = []
     for callbacks in range(1, 10):
         story = Story(batches=batches, nodes=3, durability="os")
@@ -341,11 +341,10 @@ def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list
         process.light_fuse(callbacks, lambda story=story: story.cluster.kill(1))  # type: ignore[misc]
         story.put(1, b"k", b"killed")
         story.passes(500)
-        story.cut_off(1)
         if not story.cluster.machines[1].up:
             story.cluster.start(1)
-            story.passes(500)
-        story.put(1, b"k", b"after", w=1)
+            story.until_connected()
+        story.put(1, b"k", b"after")
         story.passes(100)
         found += [violation.check for violation in story.cluster.observer.violations]
     return found

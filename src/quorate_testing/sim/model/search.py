@@ -136,7 +136,7 @@ def explain(history: Sequence[Operation]) -> Verdict:
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
-    # A put that is not answered yet can return after a DEL or an edit has replaced it: its second round writes it again.
+    # A put that is not answered yet can return after a DEL or an edit: its second round writes it again.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_return(put, parts):
             again = replace(put, follows=put, name=object())

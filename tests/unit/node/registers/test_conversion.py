@@ -86,8 +86,11 @@ def test_a_write_that_was_under_way_is_not_acknowledged_if_another_was_decided_w
     cluster.held = held = []
     answers: list[Any] = []
     cluster.nodes[second].set_bucket(b"b", {"conflicts": "none"}, lambda result: None)
+    while not cluster.nodes[first].view.metadata.switching:
+        cluster.world.run(1)
+    cluster.sent.clear()
     while not any(sender == first and isinstance(message, ScanReply) for sender, _, message in cluster.sent):
-        cluster.world.run(1)  # Until it has reported that the bucket is empty.
+        cluster.world.run(1)  # Until it has reported for the last time that the bucket is empty.
     cluster.nodes[first].put(PutRequest(b"b", b"k", **change), answers.append)
     cluster.muted = {first}
     cluster.world.run(100)

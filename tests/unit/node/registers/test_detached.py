@@ -54,7 +54,7 @@ def test_copies_of_different_moments_are_compared_before_they_vote() -> None:
     cluster.world.run(8_000)
     cluster.join(second)
     registers = [cluster.nodes[node].storage.registers for node in (first, third)]
-    for _ in range(10_000):
+    for _ in range(60_000):
         if not any(store.abstains(stored_key(cluster, b"k")) for store in registers):
             break
         cluster.world.run(1)

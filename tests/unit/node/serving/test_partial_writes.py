@@ -37,7 +37,9 @@ def test_only_the_new_member_is_sent() -> None:
 def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
     """It counts only then: they refuse the edits, and answer the whole record with what they held beside it."""
     cluster = large_set()
-    cluster.muted.add(1)  # It notices no failure, so it does not read before its next write.
+    change(cluster, 1, add(b"seen"))
+    cluster.world.run(100)
+    cluster.muted.add(1)  # It wrote last and notices no failure, so it does not read before its next write.
     change(cluster, 2, add(b"missed"))
     cluster.muted.clear()
     cluster.sent.clear()
