@@ -6,7 +6,6 @@ ring version of the last swap instead: it can continue after a delete, which onl
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -33,13 +32,15 @@ def list_page(
         reply(Failure("caller", REPLACED))
         return
     version = view.version
-    again = partial(list_page, coordinator, replica, request, reply, restarts - 1)
+    clock = coordinator.ports.clock
+    ends_ms = clock.monotonic_ms() + (request.timeout_ms or coordinator.ports.options.request_timeout_ms)
 
     def on_page(page: KeysPage | Failure) -> None:
         # Replicas with a newer ring refuse a scan, which may have failed the page.
         outdated = view.bucket_generations is not table or (isinstance(page, Failure) and view.version != version)
-        if outdated and restarts:
-            again()
+        left_ms = int(ends_ms - clock.monotonic_ms())
+        if outdated and restarts and left_ms > 0:
+            list_page(coordinator, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
         elif tag != _tag(coordinator, request.bucket):
             reply(Failure("caller", REPLACED))
         else:
