@@ -135,4 +135,13 @@ def test_a_slow_cluster_takes_a_long_pipeline(node: int) -> None:
     while len(replies) < len(lines):
         cluster.world.run(100)
         replies += session.replies()
+    # A node may take such slow replicas for silent. It then refuses a DEL, which must have changed nothing.
+    refused = [at for at in range(count, len(lines)) if str(replies[at]).startswith("UNAVAILABLE")]
+    assert len(refused) < count // 10
+    cluster.delay_ms = {}
+    cluster.world.run(5_000)
+    for at in refused:
+        session.connection.data_received(command(*lines[at]))
+        cluster.world.run(100)
+        (replies[at],) = session.replies()
     assert replies == [b"OK"] * count + [1] * count
