@@ -222,7 +222,6 @@ class _Search:
             round: _mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
             for round in {one.round for one in history}
         }
-        self._decided_rounds = {one.round for one in history if "none" in one.conflicts}
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
@@ -282,9 +281,6 @@ class _Search:
         if any(self._is_hopeless(number, done) for number in ready):
             return []
         writes = [number for number in ready if self._writes >> number & 1]
-        if writes and self._history[writes[0]].round not in self._decided_rounds:
-            # A write need not come before one that had ended when it began: that one cannot have seen it.
-            writes = [i for i in writes if all(self._began_before[other] >> i & 1 for other in writes)]
         moves = [(i, happens) for i in writes for happens in (False, True) if happens or not self._history[i].known]
         if restarts := self._restarts.get(self._history[ready[0]].round, 0):
             Random(restarts + done).shuffle(moves)
