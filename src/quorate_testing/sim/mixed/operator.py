@@ -11,6 +11,8 @@ from quorate.core.keyspace import split_storage_key
 from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
+from quorate.core.record_types import NO_BALLOT, Ballot
+from quorate.core.registers import decode_register
 from quorate.core.ring.transition import StagedRing, Transition
 from quorate.core.store import Admin, Failure, MembershipChange
 from quorate.node.node import Node
@@ -88,12 +90,17 @@ class Operator:
         self.order(give)
 
     def back_up(self, bucket: str) -> Backup:
-        return [
+        """Of a register's copies, only those of the highest ballot count, as in `core.merged_records`."""
+        copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])
             for number in self._cluster.present()
             for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items())
             if split_storage_key(key)[1] == bucket.encode()
         ]
+        highest: dict[bytes, Ballot] = {}
+        for key, body in copies:
+            highest[key] = max(highest.get(key, NO_BALLOT), decode_register(body).ballot)
+        return [(key, body) for key, body in copies if decode_register(body).ballot in (NO_BALLOT, highest[key])]
 
     def begin_restore(self, bucket: str, backup: Backup) -> None:
         epoch = max([epoch_of(actor) for _, body in backup for actor in decode_record(body).clock], default=0)
