@@ -215,13 +215,14 @@ def _lifetimes(step: Step, key: Key, words: list[str]) -> object:
             return -2 if not key.type else -1 if key.end == NEVER else key.end
         case ["PEXPIRE" | "PEXPIREAT" as command, time, *condition]:
             end = step.now.plus(int(time)) if command == "PEXPIRE" else Moment(int(time), int(time))
-            if not key.type or (condition and not _holds(condition[0], key, end)):
+            found = int(bool(key.type))
+            if condition and not (found and _holds(condition[0], key, end)):
                 return 0
             if end.is_before(step.now, key.choose):
-                key.clear()
-            else:
+                key.clear()  # As DEL, which in an `lww` bucket also wins over earlier writes that it has not seen.
+            elif found:
                 key.expire(end)
-            return 1
+            return found
         case ["PERSIST"]:
             return _persist(key)
         case ["GETEX", *options]:
