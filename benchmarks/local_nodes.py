@@ -184,14 +184,14 @@ def say(text: str) -> None:
     sys.stdout.flush()
 
 
-def wait_for_no_hints(nodes: Nodes, timeout_s: float) -> float:
+def wait_for_no_hints(nodes: Nodes, timeout_s: float, interval_s: float = 0.1) -> float:
     """Seconds until no hints are left; infinite if that takes longer than `timeout_s`."""
     began = time.monotonic()
     while (waited_s := time.monotonic() - began) < timeout_s:
         with suppress(QuorateError):
             if nodes.hints() == 0:
                 return waited_s
-        time.sleep(0.1)
+        time.sleep(interval_s)
     return float("inf")
 
 
