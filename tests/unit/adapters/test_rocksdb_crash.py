@@ -290,14 +290,36 @@ def interrupted(*_arguments: object) -> None:
     raise KeyboardInterrupt
 
 
-def test_what_is_kept_of_stores_that_are_gone_is_removed(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    for name in ("gone", "there"):
-        opened(tmp_path / name, loop).close()
-    gone = high_water_mark_file(tmp_path / "gone")
-    assert gone.exists()
-    shutil.rmtree(tmp_path / "gone")
+def test_a_copy_is_known_if_another_store_starts_while_it_is_put_back(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     opened(tmp_path / "n1", loop).close()
-    assert not gone.exists() and high_water_mark_file(tmp_path / "there").exists()
+    copy = copied(tmp_path / "n1")
+    engine = opened(tmp_path / "n1", loop)
+    engine.write([(Space.DATA, b"k", b"1")])
+    engine.close()
+    shutil.rmtree(tmp_path / "n1")
+    opened(tmp_path / "n2", loop).close()
+    again = opened(copy.rename(tmp_path / "n1"), loop)
+    assert again.report.witness == Witness.DISAGREES
+    again.close()
+
+
+@pytest.mark.sources
+def test_old_marks_of_stores_that_are_gone_are_removed(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "memory").mkdir()
+    monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "memory")
+    monkeypatch.setattr(high_water_mark, "RECENT_FILES_KEPT", 1)
+    stores = [tmp_path / name for name in ("there", "long gone", "just gone")]
+    for written_s, store in enumerate(stores):
+        opened(store, loop).close()
+        os.utime(high_water_mark_file(store), (written_s, written_s))
+    for store in stores[1:]:
+        shutil.rmtree(store)
+    opened(tmp_path / "n1", loop).close()
+    assert [high_water_mark_file(store).exists() for store in stores] == [True, False, True]
 
 
 def test_a_file_of_another_user_is_no_witness(

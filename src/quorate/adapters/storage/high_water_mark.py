@@ -31,6 +31,7 @@ from __future__ import annotations
 import contextlib
 import os
 import struct
+import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -41,6 +42,8 @@ from quorate._platform import MEMORY_FOLDER, MemoryFile, read_memory_file, remov
 MEMORY: Final = MEMORY_FOLDER
 STALE_FILES_MAX: Final = 1_024
 """Files of stores that are gone that one start looks for."""
+RECENT_FILES_KEPT: Final = 256
+"""The latest files stay even if their stores are gone: a directory is absent for a moment while a copy replaces it."""
 _BODY: Final = struct.Struct("<QQQQ")
 _CHECK: Final = struct.Struct("<Q")
 _NUMBERS_BYTES: Final = _BODY.size + _CHECK.size
@@ -136,7 +139,15 @@ def _prefix() -> str:
 def _forget_the_gone() -> None:
     """Remove what is kept of stores whose directories are gone; it would take memory until the machine restarts."""
     with contextlib.suppress(OSError):
-        for file in sorted(MEMORY.glob(f"{_prefix()}*"))[:STALE_FILES_MAX]:
+        files = list(MEMORY.glob(f"{_prefix()}*"))
+        for file in sorted(files, key=_written_ns)[:-RECENT_FILES_KEPT][:STALE_FILES_MAX]:
             path = os.fsdecode(read_memory_file(file)[_NUMBERS_BYTES:])
             if not path or not Path(path).exists():
                 file.unlink(missing_ok=True)
+
+
+def _written_ns(file: Path) -> int:
+    try:
+        return file.stat().st_mtime_ns
+    except OSError:
+        return time.time_ns()  # Its store is replacing it.
