@@ -91,6 +91,7 @@ class AntiEntropy:
         """Peer → the number of its last exchange; absent: none since it connected."""
         self._history: dict[int, dict[int, PartitionHistory]] = {}
         self._last: ExchangeFigures | None = None
+        filling.wake = self._hurry
 
     def start(self) -> None:
         """Begin the round. With an interval of 0 there is none, once this node is filled: only `repair` compares."""
@@ -117,6 +118,10 @@ class AntiEntropy:
         else:
             delay_ms = self._jittered(FIRST_DELAY_MS)
             self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + delay_ms)
+
+    def _hurry(self) -> None:
+        """The next tick begins an exchange."""
+        self._due_ms = 0.0
 
     def hold(self) -> Wait[None]:
         """Wait for the exchange that is under way, and begin none until `release`."""

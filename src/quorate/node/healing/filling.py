@@ -96,6 +96,8 @@ class Filling:
         """Partitions that this node takes no part in: its copy is an old one (`missed_collections`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
         """Ask a peer once more what there is to be had from it."""
+        self.wake: Callable[[], None] = lambda: None
+        """Have anti-entropy begin its next exchange without waiting for its interval."""
 
     def restore(self) -> None:
         """At start: begin if the store is new, was set back, or may lack writes; go on if a former incarnation did not
@@ -141,6 +143,14 @@ class Filling:
             every = len(lost) == self._view.ring.partitions
             noted = ALL if every else sealed(msgspec.msgpack.encode(lost))
             self._ports.engine.write([(Space.META, FILLING_KEY, noted)])
+            self.wake()
+
+    def release(self, partition: int) -> None:
+        """A partition that was held back can be filled now."""
+        self.held_back.pop(partition, None)
+        if partition in self.partitions:
+            self.urgent = True
+            self.wake()
 
     def _list(self, partitions: Iterable[int] | None) -> None:
         # All, not those with other replicas: a new disk does not know yet which n there are, and is told by its peers.

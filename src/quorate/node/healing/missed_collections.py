@@ -248,8 +248,7 @@ class MissedCollections:
 
     def _release(self, partition: int) -> None:
         """Nothing here is older than what was collected: take part again."""
-        self._filling.held_back.pop(partition, None)
-        self._filling.urgent = True
+        self._filling.release(partition)
         if self._eldest.pop(partition, False):
             self._filling.finish(partition)
         if not self._filling.held_back:

@@ -407,3 +407,26 @@ def test_comparing_one_bucket_on_demand_fills_nothing() -> None:
     cluster.nodes[3].repair(b"other", lambda reply: None)
     cluster.world.run(600)
     assert len(cluster.nodes[3].filling.partitions) == before
+
+
+@pytest.mark.parametrize("was_held_back", [False, True])
+def test_a_node_that_begins_filling_late_does_not_wait_for_the_next_round(was_held_back: bool) -> None:
+    cluster = stocked()
+    cluster.world.run(30_000)
+    filling, counters = cluster.nodes[1].filling, cluster.nodes[1].ports.counters
+    if was_held_back:
+        filling.held_back[0] = True
+        filling.begin([0])
+        cluster.world.run(30_000)
+    exchanges = counters["exchanges"]
+    while counters["exchanges"] == exchanges:
+        cluster.world.run(10)
+    if was_held_back:
+        filling.release(0)
+    else:
+        filling.begin()
+    assert not filled(cluster, 1)
+    until_filled(cluster, 1, limit_ms=1_000)
+    exchanges = counters["exchanges"]
+    cluster.world.run(3_000)
+    assert counters["exchanges"] <= exchanges + 1, "it returns to its usual pace"
