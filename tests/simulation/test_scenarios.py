@@ -5,11 +5,22 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from quorate.core.errors import StorageError
 from quorate.core.membership.ring_ledger import LedgerState
 from quorate.core.ports import Space
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.ring.metadata import of_value
-from quorate.core.store import Admin, Failure, GetRequest, GetResult, KeysPage, KeysRequest, PutRequest, PutResult
+from quorate.core.store import (
+    Admin,
+    Failure,
+    GetRequest,
+    GetResult,
+    KeysPage,
+    KeysRequest,
+    MembershipChange,
+    PutRequest,
+    PutResult,
+)
 from quorate.node.ring.keeper import LEDGER_KEY
 from quorate.node.storage.documents import opened
 from quorate_testing.sim.run import SimOptions, Simulation
@@ -368,3 +379,24 @@ def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
             assert stored is not None
             kept += of_value(msgspec.msgpack.decode(stored, type=LedgerState).ring).buckets.properties(BUCKET).strict
         assert kept == 5
+
+
+def test_a_node_may_leave_with_a_delivered_hint_that_its_failed_disk_cannot_remove() -> None:
+    story = Story(nodes=4, regions=1, durability="os")
+    cluster, key = story.cluster, story.key_without_replica(4)
+    home, leaver = story.replicas(key)[0], cluster.machines[4]
+    cluster.kill(home)
+    story.passes(3_000)
+    assert isinstance(story.answered(story.put(story.replicas(key)[1], key, b"v")), PutResult)
+    cluster.network.block(4, home)  # So the hint stays until the node has left.
+    cluster.start(home)
+    story.passes(5_000)
+    node, leave, planned = cluster.machines[1].node, MembershipChange("leave", "n4"), []
+    node.plan(leave, planned.append)
+    node.commit(leave, planned[0].document["id"], lambda reply: None)
+    while leaver.node.view.is_member and cluster.loop.now_us < 120_000_000:
+        story.passes(1)
+    assert not leaver.node.view.is_member
+    leaver.disk.fail_with(StorageError("EIO"), ["write"])
+    assert story.simulation.wait_until(lambda: leaver.gone, 60_000)
+    assert leaver.disk.keys[Space.HINTS] and story.simulation.found() == []

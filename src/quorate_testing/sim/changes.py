@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from quorate.core.hints import split_hint_key
 from quorate.core.messages import Message
 from quorate.core.ports import Space
 from quorate.core.ring.metadata import voters
@@ -33,6 +34,7 @@ from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.history import Violation
+from quorate_testing.sim.observer import hinted_clock, readable_hint
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.registers.history import Value
 from quorate_testing.sim.registers.metadata import PLANS, OperatorLog
@@ -432,12 +434,17 @@ class Changes:
 
         self._after(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
 
-    def _on_departed(self, number: int) -> None:
+    def _on_departed(self, number: int, has_failed: bool) -> None:
         """It has ended by itself: nothing may be left that it should have handed over."""
         disk = self._cluster.machines[number].disk
-        hints = len(disk.keys[Space.HINTS])
-        if hints and not disk.detached:  # What it has removed since is not on a volume that was gone.
-            self.violations.append(Violation("hint", f"n{number} has left the cluster with {hints} hints"))
+        hints = {} if disk.detached else disk.values[Space.HINTS]  # Removals do not reach a volume that is gone.
+        if has_failed:
+            # The disk has refused to remove them. They must have been delivered, like any hint that is removed.
+            for stored_key, stored in hints.items():
+                clock = hinted_clock(readable_hint(stored_key, stored))
+                self._cluster.observer.on_hint_removed(number, *split_hint_key(stored_key), clock)
+        elif hints:
+            self.violations.append(Violation("hint", f"n{number} has left the cluster with {len(hints)} hints"))
         self._count("departure", "in good order")
 
     # --- disturbances ---

@@ -179,8 +179,8 @@ class Cluster:
         """Called when a write or a sync has failed, for the first time in the life of a process."""
         self.on_disk_filled: Callable[[Machine], None] = lambda machine: None
         """Called when there is hardly any room on a disk any more."""
-        self.on_departed: Callable[[int], None] = lambda number: None
-        """Called with the number of a machine whose node has left the cluster, and has ended its process."""
+        self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
+        """Called when a machine's node has left the cluster and has ended. `has_failed`: its store took no writes."""
 
     def add(self, own: Member, founding: RingValue, newborn: bool = True) -> None:
         """A machine for a member; `founding` is a ring that contains it."""
@@ -270,8 +270,9 @@ class Cluster:
 
     def _departed(self, machine: Machine) -> None:
         machine.gone, machine.owes = True, False
+        has_failed = machine.broken
         self.stop(machine.number)
-        self.on_departed(machine.number)
+        self.on_departed(machine.number, has_failed)
 
     def _ready(self, machine: Machine, process: Process) -> None:
         assert machine.process is process, "only the present incarnation becomes ready"
