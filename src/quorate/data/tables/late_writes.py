@@ -9,7 +9,8 @@ record afterwards:
 - before the reply to a retry that changes nothing, because its first attempt may have been such a write;
 - in the background, if the outcome of the write is unknown.
 
-If the earlier item is unknown, the record has the present item as both images, so a second such record does no harm.
+No record is added if the item's latest one already leads to the present item: the first attempt, or another of these
+paths, has written it. If the earlier item is unknown, the record has the present item as both images.
 
 Rejected: checking the description in each write's commit, which would make every put a transaction on two keys.
 """
@@ -23,6 +24,7 @@ from quorate.core.store import PutRequest
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item
 from quorate.data.database import Database
+from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.tables import streams
 from quorate.data.tables.catalog import Catalog
@@ -30,6 +32,8 @@ from quorate.data.tables.storage import ITEMS, load, transact
 
 DOUBTS_MAX: Final = 10_000
 """Of one node. After so many unknown outcomes, only the retries of further writes add their records."""
+PAGES_SEARCHED_MAX: Final = 256
+"""Of a shard, for the latest record of an item. A record that is further back can be repeated."""
 
 
 def doubt(catalog: Catalog, table: Table, item: Item) -> None:
@@ -73,15 +77,26 @@ async def _present(session: Session, catalog: Catalog, used: Table) -> Table | N
 async def record(
     session: Session, table: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
-    """Add a record of what an item holds now. `change`: the item before and after the write, if that is known."""
+    """Add a record of what an item holds now, unless there is one. `change`: the item before and after the write."""
     key, head = table.key_of(item), streams.head_for(table, item)
     assert head is not None, "the table has a stream"
+    # Full pages never change, so the transaction need not read them.
+    searched = await _head_number(session, head)
+    earlier = await streams.latest_of(session, table, item, range(searched)[-PAGES_SEARCHED_MAX:])
 
     async def body(inside: Session) -> None:
         new = await load(inside, key, ITEMS)
+        since = range(searched, await _head_number(inside, head) + 1)
+        latest = await streams.latest_of(inside, table, item, since) or earlier
+        if latest is not None and latest.leads_to(new):
+            return
         old = change[0] if change is not None and change[1] == new else new
         if old is None and new is None:
             old = table.key_attributes(item)
         await streams.append(inside, head, [streams.record_of(table, old, new, inside.now_ms(), expired=False)])
 
     await transact(session, [key, head], body)
+
+
+async def _head_number(session: Session, head: Key) -> int:
+    return await streams.end_of(session, head) // streams.PAGE_POSITIONS

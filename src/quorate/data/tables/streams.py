@@ -38,10 +38,22 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     old: Item | None = None
     new: Item | None = None
     expired: bool = False
+    digest: int = 0
+    """Of the new item, in views that omit it. Older programs ignore this field."""
 
     @property
     def size(self) -> int:
         return item_size(self.keys) + item_size(self.old) + item_size(self.new)
+
+    def leads_to(self, item: Item | None) -> bool:
+        """True if the change is known to have left this item."""
+        if item is None:
+            return self.event == "REMOVE"
+        return self.new == item or self.digest == _digest(item)
+
+
+def _digest(item: Item) -> int:
+    return xxh3_64_intdigest(encode(item))
 
 
 class _Page(msgspec.Struct):
@@ -79,7 +91,8 @@ def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, exp
     assert table.stream is not None, "only a table with a stream has records"
     event, view = "INSERT" if old is None else "REMOVE" if new is None else "MODIFY", table.stream.view
     keys = table.key_attributes(old or new or {})
-    return Record(now_ms, event, keys, old if "OLD" in view else None, new if "NEW" in view else None, expired)
+    images = old if "OLD" in view else None, new if "NEW" in view else None
+    return Record(now_ms, event, keys, *images, expired, 0 if new is None or "NEW" in view else _digest(new))
 
 
 async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
@@ -106,6 +119,21 @@ async def end_of(session: Session, head: Key) -> int:
     """The position after the latest record."""
     page = await load(session, head, _PAGES) or _Page()
     return page.number * PAGE_POSITIONS + len(page.records)
+
+
+async def latest_of(session: Session, table: Table, item: Item, pages: range) -> Record | None:
+    """The latest record of an item in those pages of its shard. The last of `pages` may be the head."""
+    key, head = table.key_of(item), head_for(table, item)
+    assert head is not None, "the table has a stream"
+    latest = await load(session, head, _PAGES) or _Page()
+    for number in reversed(pages):
+        page = latest if number == latest.number else await _load_page(session, head, number)
+        for raw in reversed(page.records if page else []):
+            if table.key_of((record := _RECORDS.decode(raw)).keys) == key:
+                return record
+        if session.workspace is None:
+            await session.pause()
+    return None
 
 
 async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:

@@ -134,6 +134,39 @@ def test_a_write_that_is_decided_after_its_failure_is_in_a_new_stream(
     assert replayed() == table_at(filled, 2)
 
 
+@pytest.mark.parametrize("view", ["NEW_AND_OLD_IMAGES", "KEYS_ONLY"])
+@pytest.mark.parametrize("write", ["put", "delete", "addition"])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_retry_does_not_repeat_a_record(filled: TableCluster, view: str, write: str, is_late: bool) -> None:
+    def attempt(node: int, is_retry: bool) -> None:
+        replies = send(filled, write, "0", node, is_retry)
+        filled.until(lambda: replies)
+        assert replies[0].status == 200
+
+    def recorded() -> int:
+        return sum(record["dynamodb"]["Keys"] == item(pk="0") for record in filled.records(arn))
+
+    if is_late:
+        attempt(1, is_retry=False)
+    arn = filled.ask("UpdateTable", 2, **stream(view))["TableDescription"]["LatestStreamArn"]
+    attempt(1, is_retry=is_late)
+    attempt(2, is_retry=True)
+    assert recorded() == 1
+    for number in range(20):  # The record moves into a full page.
+        filled.ask("PutItem", Item=item(pk="x" * 2_000, n=number))
+    attempt(3, is_retry=True)
+    assert recorded() == 1
+
+
+@pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
+def test_an_earlier_record_of_its_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
+    resume = stall(filled, "put")
+    arn = filled.ask("UpdateTable", 2, **stream(view))["TableDescription"]["LatestStreamArn"]
+    filled.ask("PutItem", 2, Item=item(pk="0", n=2))
+    assert resume().status == 200
+    assert (table_at(filled, 2)["0"], len(filled.records(arn))) == (item(pk="0", n=1), 2)
+
+
 def test_a_stalled_write_is_in_a_new_index_and_a_new_feed(filled: TableCluster) -> None:
     resume = stall(filled, "put")
     kinds = [{"AttributeName": "n", "AttributeType": "N"}]
