@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import re
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, closing
@@ -158,15 +160,16 @@ def test_regions_are_apart_and_one_is_cut_off() -> None:
 
 
 def test_nothing_is_left_behind() -> None:
-    names: list[str] = []
+    def ours() -> set[str]:
+        """Whole names only: the digits of the process id also occur in other numbers and in other tests' names."""
+        listed = command("ip", "netns", "list") + command("ip", "link", "show")
+        return set(re.findall(rf"\b(?:quorate-|q[a-z]){os.getpid()}\b[-\w]*", listed))
 
     async def check(net: Namespaces) -> None:
-        names.extend(net.namespace(number) for number in (1, 2, 3))
-        assert names[0] in command("ip", "netns", "list")
+        assert {net.namespace(number) for number in (1, 2, 3)} < ours()
 
     with_network(check)
-    left = command("ip", "netns", "list") + command("ip", "link", "show")
-    assert [name for name in [*names, names[0].split("-")[1]] if name in left] == []
+    assert ours() == set()
 
 
 def test_what_the_machine_lacks_is_a_reason_to_skip(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

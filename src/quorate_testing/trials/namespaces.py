@@ -84,6 +84,9 @@ class Namespaces:
         if self._switch is not None:
             self._switch.close()
         for number in self._numbers:
+            # Closing sockets can keep a deleted namespace and its devices for minutes. The next network needs the name.
+            with suppress(CommandFailed):
+                command("ip", "link", "del", self._outer_end(number))
             with suppress(CommandFailed):
                 command("ip", "netns", "del", self.namespace(number))
         with suppress(CommandFailed):
@@ -163,8 +166,11 @@ class Namespaces:
         for number in self._numbers:
             self._join(number, self._bridge)
 
+    def _outer_end(self, number: int) -> str:
+        return f"qv{self._pid}-{number}"
+
     def _join(self, number: int, bridge: str) -> None:
-        outer = f"qv{self._pid}-{number}"
+        outer = self._outer_end(number)
         peer = ("peer", "name", "eth0", "netns", self.namespace(number))
         command("ip", "link", "add", outer, "type", "veth", *peer)
         command("ip", "link", "set", outer, "master", bridge, "up")
