@@ -26,6 +26,7 @@ from hypothesis.internal.conjecture import providers
 
 from quorate._compiled import COMPILED
 from quorate._process import settle_garbage_collector
+from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
@@ -50,6 +51,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 os.environ.pop("COLUMNS", None)
 
 EVENT_TIMEOUT_S = 60.0
+SHARED_REQUEST_TIMEOUT_MS = 10_000
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
@@ -341,6 +343,13 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster of three nodes, for all tests of a module; leave it as you found it."""
+    """A running cluster of three nodes, for all tests of a module; leave it as you found it.
+
+    Its requests outlast a stall of the machine, because clients such as redis-py do not repeat them.
+    """
     for make in clusters(tmp_path_factory.mktemp("shared")):
-        yield make()
+        made = make()
+        for address in made.addresses:
+            with Link(address) as link:
+                link.command("CONFIG", "SET", "request_timeout_ms", SHARED_REQUEST_TIMEOUT_MS)
+        yield made

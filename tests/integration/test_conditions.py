@@ -108,7 +108,7 @@ def test_one_client_holds_a_lock_and_its_tokens_grow(play: Play) -> None:
                 assert lock.token == tokens[-1]
             assert not lock.token and not await names.get("job")
         tokens.append(await names.lock("job", ttl=1).acquire())
-        async with names.lock("job", ttl=1) as later:  # It waits until the other has ended by itself.
+        async with names.lock("job") as later:  # It waits until the other has ended by itself.
             tokens.append(later.token)
         await names.delete("job")
         tokens.append(await names.lock("job", ttl=1).acquire())

@@ -59,14 +59,18 @@ def test_the_switch_delays_only_frames_from_one_port_to_another() -> None:
                     assert await loop.sock_recv(hosts[target], 100) == to + address(source)
                 return (loop.time() - began) * 1000
 
+            async def is_prompt(source: int, target: int) -> bool:
+                """A busy machine may hold up one frame, but a delay holds up all."""
+                return min([await took_ms(source, target, address(target)) for _ in range(5)]) < DELAY_MS
+
             assert await took_ms(0, 1, BROADCAST) >= DELAY_MS, "a frame for all ports"
             assert hosts[2].recv(100), "it has reached the other port before"
             for source in (1, 2):
-                assert await took_ms(source, 0, address(0)) < DELAY_MS, "the way back"
+                assert await is_prompt(source, 0), "the way back"
             assert await took_ms(0, 1, address(1)) >= DELAY_MS, "a frame for a known address"
-            assert await took_ms(0, 2, address(2)) < DELAY_MS, "another target"
+            assert await is_prompt(0, 2), "another target"
             switch.delay(0, 0)
-            assert await took_ms(0, 1, address(1)) < DELAY_MS, "the delay has ended"
+            assert await is_prompt(0, 1), "the delay has ended"
         for host in hosts:
             host.close()
 

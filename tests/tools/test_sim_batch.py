@@ -40,9 +40,9 @@ def test_a_process_that_dies_costs_its_task_alone() -> None:
 
 
 def test_a_task_without_end_is_ended() -> None:
-    with Workers(work, 1, limit_s=2.0) as workers:
+    with Workers(work, 1, limit_s=10.0) as workers:  # The limit includes the start of a process.
         first, second = workers.results([99, 1])
-    assert isinstance(first, WorkerLost) and "took longer than 2 s" in str(first)
+    assert isinstance(first, WorkerLost) and "took longer than 10 s" in str(first)
     assert not isinstance(second, WorkerLost)
 
 

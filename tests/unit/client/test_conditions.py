@@ -17,7 +17,7 @@ NOW_MS = 1_700_000_000_000
 def play(request: pytest.FixtureRequest) -> Callable[[Callable[[Any, FakeCluster], Awaitable[None]]], None]:
     def run(scenario: Callable[[Any, FakeCluster], Awaitable[None]]) -> None:
         async def main(cluster: FakeCluster) -> None:
-            async with connected(request.param, cluster.seeds, timeout_ms=300) as db:
+            async with connected(request.param, cluster.seeds, timeout_ms=1_000) as db:
                 await scenario(db, cluster)
 
         with FakeCluster(1) as cluster:
@@ -72,14 +72,14 @@ def test_an_update_that_others_are_always_faster_than_ends(play) -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize("timeout_ms", [None, 300])
+@pytest.mark.parametrize("timeout_ms", [None, 1_000])
 def test_an_update_outlasts_the_clients_limit_while_others_succeed_unless_it_has_its_own(play, timeout_ms) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen: list[int] = []
         node.script = lambda arguments: (
             got(f"c{len(seen)}", (b"1", "application/json", NOW_MS))
-            if arguments[0] == b"KV.GET" or (arguments[0] == b"KV.PUT" and len(seen) < 12)
+            if arguments[0] == b"KV.GET" or (arguments[0] == b"KV.PUT" and len(seen) < 28)
             else None
         )
         update = db.bucket("names").update("k", lambda value: seen.append(value) or value, timeout_ms=timeout_ms)

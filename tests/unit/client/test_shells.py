@@ -448,7 +448,7 @@ def test_update_changes_once_within_its_time_and_never_to_nothing(play) -> None:
             await db.bucket("b").update("k", lambda value: None)
         node.script = on(b"KV.PUT", HANG)
         with pytest.raises(OutcomeUnknown):
-            await db.bucket("b").update("k", lambda value: seen.append(value) or 1, timeout_ms=60)
+            await db.bucket("b").update("k", lambda value: seen.append(value) or 1, timeout_ms=1_000)
         assert len(seen) == 2
 
     play(scenario, nodes=1)

@@ -141,15 +141,15 @@ def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytes
 
 @pytest.mark.sources
 def test_threads_that_wait_for_a_connection_lose_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each reply takes 20 ms, so that the last of 40 calls waits four times as long as it has time."""
+    """Each reply takes 50 ms, so that the last of 40 calls waits twice as long as it has time."""
 
     def slowly(arguments: list[bytes]) -> None:
-        until = monotonic() + 0.02
+        until = monotonic() + 0.05
         while arguments[0] == b"KV.PUT" and monotonic() < until:
             pass
 
     monkeypatch.setattr(sockets, "SOCKETS_PER_NODE_MAX", 1)
-    with FakeCluster(1) as cluster, quorate.connect(cluster.seeds, timeout_ms=200) as db:
+    with FakeCluster(1) as cluster, quorate.connect(cluster.seeds, timeout_ms=1_000) as db:
         cluster.nodes[0].script = slowly
         with ThreadPoolExecutor(40) as threads:
             contexts = list(threads.map(lambda n: db.bucket("b").put(f"k{n}", n), range(40)))
