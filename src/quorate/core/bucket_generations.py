@@ -45,6 +45,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     changed: Count = 0
     """The ring version of the last change."""
 
+    def kept(self) -> list[int]:
+        return [number for number in (self.live, self.previous, self.staged) if number is not None]
+
 
 class BucketGenerations(msgspec.Struct, frozen=True):
     """In the changes, `version` is that of the ring which they lead to, and `ALL_BUCKETS` names every bucket. They

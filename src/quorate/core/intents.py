@@ -24,9 +24,19 @@ from quorate.core.generations import has_expired, lives
 from quorate.core.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record import decode_record, encode_record
-from quorate.core.record_types import EMPTY_CONTEXT, Actor, CommitMark, Intent, KeyName, Pending, Record, Step
+from quorate.core.record_types import (
+    EMPTY_CONTEXT,
+    NO_BALLOT,
+    Actor,
+    CommitMark,
+    Intent,
+    KeyName,
+    Pending,
+    Record,
+    Step,
+)
 from quorate.core.register_values import NextEvent, RegisterValue, Request, Result
-from quorate.core.registers import pending_in
+from quorate.core.registers import encode_register, pending_in, trace_in
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.core.transactions import (
     ABORTED,
@@ -89,7 +99,8 @@ def restored(
     record: Record = decode_record(body)
     if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
         record = if_committed(key, record, intent, pages)
-    return encode_record(record)
+    trace = trace_in(body)
+    return encode_register(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
 
 
 def if_committed(

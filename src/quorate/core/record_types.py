@@ -266,6 +266,10 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     lease_ms: WaitMs = 0
 
 
+Trace = Annotated[int, Meta(ge=0, le=7)]
+"""See `core.transaction_traces`."""
+
+
 class Register(Record, frozen=True):
     """The record of a key in a bucket without conflicts. Decoded as a `Record`, it has no ballot."""
 
@@ -278,6 +282,8 @@ class Register(Record, frozen=True):
     """From feature level 2. It is not encoded while it is empty."""
     pending: Pending | None = None
     """From feature level 2. It is encoded only if it is there."""
+    trace: Trace = 0
+    """From feature level 3. It is not encoded while it is 0."""
 
 
 CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX

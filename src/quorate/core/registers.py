@@ -51,8 +51,11 @@ from quorate.core.record_types import NO_BALLOT, Ballot, Paged, Pending, Registe
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
-_WITH_PENDING: Final = 0x90 + len(Register.__struct_fields__)
-"""How msgpack begins an array with all fields of a register."""
+_WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
+"""How msgpack begins an array with all fields of a register. The trace is then its last byte."""
+_WITH_PENDING: Final = _WITH_TRACE - 1
+_HAS_PENDING: Final = 4
+"""Added to an encoded trace, so that a register without an intent or marks need not be decoded to find that out."""
 
 Merge = Callable[[Record, Record], Record]
 """`sync`, or a function like it that can read pages."""
@@ -69,14 +72,18 @@ def encode_register(
     refused: tuple[int, ...] = (),
     senders: tuple[Sender, ...] = (),
     pending: Pending | None = None,
+    trace: int = 0,
 ) -> bytes:
     """The canonical bytes of `record` with this ballot, after the writes `operations`, and others that were refused."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
     siblings = aliased(clock, record.siblings)
+    if trace:
+        last = trace if pending is None else trace | _HAS_PENDING
+        return _encode([clock, siblings, record.cells, ballot, operations, refused, senders, pending, last])
     if pending is not None:
-        return _encode(Register(clock, siblings, record.cells, ballot, operations, refused, senders, pending))
+        return _encode([clock, siblings, record.cells, ballot, operations, refused, senders, pending])
     if not senders:
         return _encode([clock, siblings, record.cells, ballot, operations, refused])
     return _encode([clock, siblings, record.cells, ballot, operations, refused, senders])
@@ -194,9 +201,20 @@ def pending_of(record: Record | None) -> Pending | None:
     return record.pending if isinstance(record, Register) else None
 
 
+def trace_of(record: Record | None) -> int:
+    return record.trace & ~_HAS_PENDING if isinstance(record, Register) else 0
+
+
+def trace_in(body: bytes) -> int:
+    """The trace of an encoded record (`core.transaction_traces`)."""
+    return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
+
+
 def may_have_pending(body: bytes) -> bool:
     """Nearly always, the first byte of an encoded record shows that it has no field for an intent or marks."""
-    return bool(body) and body[0] >= _WITH_PENDING
+    if not body or body[0] < _WITH_PENDING:
+        return False
+    return body[0] != _WITH_TRACE or body[-1] & _HAS_PENDING != 0
 
 
 def pending_in(body: bytes) -> Pending | None:

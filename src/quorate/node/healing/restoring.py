@@ -42,7 +42,7 @@ from quorate.core.pages.page_set import is_page
 from quorate.core.ports import Space
 from quorate.core.record import decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
-from quorate.core.registers import decode_register
+from quorate.core.registers import decode_register, encode_register, trace_in
 from quorate.core.restored_keys import outcome_of
 from quorate.core.store import Admin, Failure, GetRequest, GetResult, RestoredRecord
 from quorate.node.fence import Fence
@@ -318,13 +318,16 @@ class _Restored:
         """Raises `msgspec.DecodeError` if it is no record."""
         name, key, body = restored
         record = decode_record(body)
-        if body[0] != _PLAIN_RECORD and decode_register(body).ballot != NO_BALLOT:
+        trace = trace_in(body)
+        if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
             body = encode_record(record)  # Ballots count in the cluster that gave them.
         self.bucket: BucketView = view.bucket(name)
         if self.bucket.last_write_wins and len(record.siblings) > 1:
             body = encode_record(resolve_last_write_wins(settled(record, "siblings", now_ms)))
         elif (self.bucket.serialised or self.bucket.converting) and len(record.siblings) > 1:
             body = encode_record(settled(record, "siblings", now_ms))
+        elif trace and self.bucket.serialised and view.level >= 3:
+            body = encode_register(record, NO_BALLOT, trace=trace)
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
         self.placement: Placement = self.bucket.placements[partition]
         self.key = storage_key(partition, name, key)

@@ -46,9 +46,11 @@ from quorate.core.registers import (
     latest,
     pending_of,
     register_of_peer,
+    trace_of,
 )
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Delivery, Failure, FailureKind, PutRequest
+from quorate.core.transaction_traces import trace_left_by
 from quorate.core.transactions import APPLY, RESERVE, is_ordinary, needs_lasting_marks
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
@@ -456,8 +458,7 @@ class RegisterOperation:
             ballot = self._held.ballot
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
-        senders = value.senders(self._coordinator.view.names)
-        body = encode_register(value.record, ballot, value.operations, value.refused, senders, value.pending)
+        body = self._encoded(base, value, value.record, ballot)
         if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):  # Room for an intent and marks.
             self._fail("caller", _TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
@@ -466,6 +467,13 @@ class RegisterOperation:
             self._retry_later()
         else:
             self._accept(ballot, body, value.dot, events.marker)
+
+    def _encoded(self, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot) -> bytes:
+        view, pending, trace = self._coordinator.view, value.pending, trace_of(base)
+        if pending is not None and view.level >= 3:
+            trace |= trace_left_by(pending, self._key)
+        senders = value.senders(view.names)
+        return encode_register(record, ballot, value.operations, value.refused, senders, pending, trace)
 
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
         """Set the results, unless the requests are `done`, and store new pages. False: this attempt has ended."""

@@ -29,10 +29,12 @@ from quorate.core.registers import (
     may_have_pending,
     operations_of,
     register_of_peer,
+    trace_in,
 )
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.promises import Promises
 from quorate.node.storage.records import CommitCallback, RecordStore
+from quorate.node.storage.traced_buckets import TracedBuckets
 from quorate.node.view import ClusterView
 
 
@@ -68,6 +70,7 @@ class RegisterStore:
         """Storage key → a recent register, encoded and decoded. A transaction writes a key twice in a row."""
         self._decoded_bytes = 0
         self.promises = Promises(engine, commits)
+        self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
         """Storage key → how many copies were accepted that are to be synced first. A loss of power may take them back,
         and this node would not know: nobody is shown them before."""
@@ -174,6 +177,7 @@ class RegisterStore:
 
     def note_pending(self, key: bytes, body: bytes) -> None:
         """`body` is what this node stores."""
+        self._note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
         except msgspec.DecodeError:
@@ -182,6 +186,11 @@ class RegisterStore:
             self.open[key] = pending
         elif self.open:
             self.open.pop(key, None)
+
+    def _note_trace(self, key: bytes, body: bytes) -> None:
+        trace = trace_in(body)
+        if trace:
+            self.traced.note(key, trace)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
         """Remember the operation ids that are lost when `register` takes the place of what is held."""
@@ -218,6 +227,7 @@ class RegisterStore:
         except DamagedRecord:
             held = _NOTHING
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
+            self._note_trace(key, body)
             self._records.merge(key, body, True, synced, callback, argument)
         elif held.body == body or (held.register is not None and not is_later(theirs, held.register)):
             self._commits.wait(synced, callback, argument)

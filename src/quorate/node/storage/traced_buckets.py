@@ -1,0 +1,68 @@
+"""This node's notes of the buckets in which it has stored a trace of a transaction (`core.transaction_traces`).
+
+A note is written in the same batch as its first record, and stays until its bucket generation is dropped. So it
+outlives tombstones, and `quorate force` needs no scan.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.core.buckets import DEFAULTS
+from quorate.core.keyspace import bucket_generation_of, stored_bucket
+from quorate.core.ports import Engine, Space
+from quorate.core.transaction_traces import ANY, TRACED_BUCKETS_MAX, TRACES_LEVEL, Traces
+from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.documents import opened, sealed
+from quorate.node.view import ClusterView
+
+TRACES_KEY: Final = b"traced buckets"
+
+
+class TracedBuckets:
+    """Of one node."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue, view: ClusterView) -> None:
+        """Raises `StorageError`."""
+        self._commits = commits
+        self._view = view
+        self._level = view.level
+        stored = engine.get(Space.META, TRACES_KEY)
+        found = Traces() if stored is None else Traces({}, view.version + 1)  # If it is damaged.
+        if stored is not None and (document := opened(stored)) is not None:
+            found = msgspec.msgpack.decode(document, type=Traces)
+        self._buckets, self._all_before = found.buckets, found.all_before
+
+    def traces(self) -> Traces:
+        is_dropped = self._view.bucket_generations.is_dropped
+        return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
+
+    def note(self, key: bytes, trace: int) -> None:
+        """A record with this trace is stored under `key`."""
+        bucket = key[3 : 3 + key[2]]
+        known = self._buckets.get(bucket, 0)
+        if trace & ~known and bucket_generation_of(bucket) >= self._all_before:
+            self._buckets[bucket] = known | trace
+            self._save()
+
+    def on_ring(self) -> None:
+        """Transactions at the level before traces have left none, so all buckets that could have had any are noted."""
+        view = self._view
+        before, self._level = self._level, view.level
+        if not before == TRACES_LEVEL - 1 < view.level or not view.has_registers:
+            return
+        for name, properties in view.metadata.buckets.all_properties().items():
+            if properties.serialised and name == DEFAULTS:
+                self._all_before = view.version + 1
+            elif properties.serialised:
+                self._buckets |= {stored_bucket(name, id): ANY for id in view.bucket_generations.entry(name).kept()}
+        self._save()
+
+    def _save(self) -> None:
+        self._buckets = self.traces().buckets
+        if len(self._buckets) > TRACED_BUCKETS_MAX:
+            self._buckets, self._all_before = {}, self._view.version + 1
+        self._commits.put_meta(TRACES_KEY, sealed(msgspec.msgpack.encode(Traces(self._buckets, self._all_before))))
+        self._commits.wait(False, lambda argument, durable: None, None)
