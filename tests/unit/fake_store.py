@@ -22,6 +22,7 @@ from quorate.core.keyspace import ALL_BUCKETS, canonical_name
 from quorate.core.record import TOMBSTONE, VALUE, Context, Record
 from quorate.core.ring.ring import Member, Ring
 from quorate.core.store import (
+    NO_REMEDY,
     Admin,
     Failure,
     GetRequest,
@@ -33,6 +34,7 @@ from quorate.core.store import (
     MembershipChange,
     PutRequest,
     PutResult,
+    Remedy,
     RestoredRecord,
     RotationStep,
     got,
@@ -398,14 +400,22 @@ class FakeStore:
 
         self._answer(("abort",), reply, work)
 
-    def force(self, lost: list[str], reply: Callable[[Admin | Failure], None], even_if_running: bool = False) -> None:
+    def force(
+        self,
+        lost: list[str],
+        reply: Callable[[Admin | Failure], None],
+        even_if_running: bool = False,
+        remedy: Remedy = NO_REMEDY,
+    ) -> None:
         def work() -> Admin:
             self.data.lost += lost
             return self._transfers()
 
-        self._answer(("force", *lost), reply, work)
+        self._answer(("force", *lost, *([] if remedy == NO_REMEDY else [remedy])), reply, work)
 
-    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
+    def preview_force(
+        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
+    ) -> None:
         cost = {"warnings": ["all data is lost in bucket 'b'"], "losses": [{"bucket": "b", "loses": "all"}]}
         self._answer(("preview_force", *lost), reply, lambda: Admin(cost))
 

@@ -64,6 +64,7 @@ from quorate.core.ranges import (
 )
 from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
 from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.transaction_traces import Traces
 
 
 class Status(IntEnum):
@@ -512,6 +513,19 @@ class ReachableReply(_Message, frozen=True, tag=51):
     answering: Numbers
 
 
+class TracesAsk(_Message, frozen=True, tag=210):
+    """Which buckets have had transactions? From feature level 3."""
+
+    id: Count
+
+
+class TracesReply(_Message, frozen=True, tag=211):
+    id: Count
+    traces: Traces
+    unfilled: bool
+    """The sender may have lost writes, and has not been filled again."""
+
+
 class Candidacy(_Message, frozen=True, tag=44):
     """A node that is no member yet says what it would be as one; its number is 0.
 
@@ -862,6 +876,8 @@ Message = (
     | StandingReply
     | ReachableAsk
     | ReachableReply
+    | TracesAsk
+    | TracesReply
     | Candidacy
     | CandidacyReply
     | HoldsAsk

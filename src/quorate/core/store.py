@@ -39,6 +39,7 @@ from quorate.core.indexes.declarations import Index, IndexChange
 from quorate.core.indexes.feeds import FeedList, FeedRequest
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.core.key_counts import CountRequest
+from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.page_set import PageSet, PagesMissing
@@ -323,6 +324,25 @@ FIXED_REGION: Final = "a node cannot change its region. Join a new node there, a
 MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate", "rename"]
 
 
+class Remedy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What to do if members are given up, and transactions could remain half-applied. With neither, that is refused."""
+
+    delete_buckets: tuple[str, ...] = ()
+    """Delete all keys of these buckets in the same step."""
+    accept_partial_transactions: bool = False
+    """Keep the keys as they are."""
+
+    def bucket_names(self) -> list[bytes]:
+        """Raises `CallerError`."""
+        names = [name.encode(errors="backslashreplace") for name in dict.fromkeys(self.delete_buckets)]
+        for name in names:
+            check_bucket_name(name)
+        return names
+
+
+NO_REMEDY: Final = Remedy()
+
+
 class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change of membership that an operator asks for. Members and candidates are named by name or id, and all
     workers of a host at once by the name that theirs begin with (`core.ring.workers`)."""
@@ -344,9 +364,13 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`leave`, `replace`: it has stopped for good, and what only it holds is given up. Refused if it answers."""
     even_if_running: bool = False
     """With `stopped`: go on although the member answers."""
+    remedy: Remedy = NO_REMEDY
+    """With `stopped`."""
 
     def check(self) -> None:
         """Raise `CallerError` unless it says whom it is about."""
+        if self.remedy != NO_REMEDY and not (self.stopped and self.kind in ("leave", "replace")):
+            raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
         if self.region is None and self.kind != "rename":
             return
         if self.kind not in ("join", "leave", "rename"):
@@ -537,16 +561,25 @@ class ClusterAdmin(Protocol):
         """Take back the plan under way, if it can be; replies as `transfers`."""
         ...
 
-    def force(self, lost: list[str], reply: Callable[[Admin | Failure], None], even_if_running: bool = False) -> None:
+    def force(
+        self,
+        lost: list[str],
+        reply: Callable[[Admin | Failure], None],
+        even_if_running: bool = False,
+        remedy: Remedy = NO_REMEDY,
+    ) -> None:
         """The operator's word that a majority, with all of the members `lost`, is lost for good: remove them without a
         vote. What only they hold is given up. Replies as `transfers`.
 
-        Fails with `caller` if any of them answers a member that can be reached, unless `even_if_running`.
+        Fails with `caller` if any of them answers a member that can be reached, unless `even_if_running`; or if
+        transactions could remain half-applied, and `remedy` does not cover them.
         """
         ...
 
-    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
-        """What `force` would cost, as `warnings` and `losses`. It changes nothing, and needs no other member."""
+    def preview_force(
+        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
+    ) -> None:
+        """What `force` would cost, as `warnings` and `losses`, and why it would be `blocked`. It changes nothing."""
         ...
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:

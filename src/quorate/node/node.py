@@ -26,7 +26,17 @@ from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.record_types import Record
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
-from quorate.core.store import Admin, Failure, GetRequest, KeysPage, KeysRequest, MembershipChange, PutRequest
+from quorate.core.store import (
+    NO_REMEDY,
+    Admin,
+    Failure,
+    GetRequest,
+    KeysPage,
+    KeysRequest,
+    MembershipChange,
+    PutRequest,
+    Remedy,
+)
 from quorate.node.fence import Cause, Fence
 from quorate.node.healing.anti_entropy import AntiEntropy
 from quorate.node.healing.block_writes import BlockWrites
@@ -319,11 +329,19 @@ class Node:
     def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
         self.ring_service.reconfiguration.abort(reply)
 
-    def force(self, lost: list[str], reply: Callable[[Admin | Failure], None], even_if_running: bool = False) -> None:
-        self.ring_service.reconfiguration.force(lost, reply, even_if_running)
+    def force(
+        self,
+        lost: list[str],
+        reply: Callable[[Admin | Failure], None],
+        even_if_running: bool = False,
+        remedy: Remedy = NO_REMEDY,
+    ) -> None:
+        self.ring_service.reconfiguration.force(lost, reply, even_if_running, remedy)
 
-    def preview_force(self, lost: list[str], reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.preview_force(lost, reply)
+    def preview_force(
+        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
+    ) -> None:
+        self.ring_service.reconfiguration.preview_force(lost, reply, remedy)
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
         self.ring_service.reconfiguration.transfers(reply)

@@ -26,7 +26,7 @@ from quorate.core.ports import Space
 from quorate.core.ring.metadata import voters
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing, Transition
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, Failure, MembershipChange, Remedy
 from quorate.node.node import Node
 from quorate_testing.sim.candidates import Candidates, region_plan
 from quorate_testing.sim.cluster import Cluster
@@ -327,7 +327,10 @@ class Changes:
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
             by = "" if leave else self._candidates.another()
-            change = MembershipChange("leave" if leave else "replace", names[victim], by=by, stopped=True)
+            remedy = Remedy(accept_partial_transactions=True)  # `_may_go` has found that nothing is lost.
+            change = MembershipChange(
+                "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
+            )
             self._begin(fault, change, "stopped", victim)
 
     def _move(self, fault: Occurrence) -> None:

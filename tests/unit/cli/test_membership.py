@@ -93,7 +93,8 @@ class Cluster:
         return bulk(self.transfers[0])
 
     def force(self, command: list[bytes]) -> bytes:
-        return bulk({"warnings": ["bucket 'b' is lost"]}) if command[-1] == b"PREVIEW" else self.tell(command)
+        preview = {"warnings": ["bucket 'b' is lost"], "blocked": self.blocked}
+        return bulk(preview) if b"PREVIEW" in command else self.tell(command)
 
     def tell(self, command: list[bytes]) -> bytes:
         return bulk(self.transfers.pop(0) if len(self.transfers) > 1 else self.transfers[0])
@@ -431,6 +432,25 @@ def test_force_wants_a_word_that_is_not_typed_by_habit(
     assert "bucket 'b' is lost" in err
     assert cluster.sent(b"KV.FORCE")[1:] == ([] if code else [[b"KV.FORCE", b'["n2", "n3"]']])
     assert ("forced" in out) == (code == 0)
+
+
+def test_a_force_that_would_be_refused_does_not_ask(
+    cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.blocked = ["transactions could remain half-applied"]
+    assert call(cluster, "force", "--lost", "n2") == 1
+    err = capfd.readouterr().err
+    assert "half-applied" in err and "THIS CAN LOSE" not in err
+    assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
+
+
+def test_the_remedy_reaches_the_node(cluster: Cluster) -> None:
+    options = ("--delete-bucket=b", "--delete-bucket", "c", "--accept-partial-transactions")
+    remedy = {"delete_buckets": ["b", "c"], "accept_partial_transactions": True}
+    assert call(cluster, "force", "--yes", "--lost", "n2", *options) == 0
+    assert json.loads(cluster.sent(b"KV.FORCE")[0][-1]) == remedy
+    assert call(cluster, "leave", "n2", "--stopped", "--plan-only", *options) == 0
+    assert json.loads(cluster.sent(b"KV.PLAN")[0][-1])["remedy"] == remedy
 
 
 @pytest.mark.parametrize("lost", [["n8"], ["n1", "n2", "n3"]])

@@ -164,6 +164,8 @@ class IntentDocument(msgspec.Struct, frozen=True):
     warnings: list[str]
     losses: list[Loss] | msgspec.UnsetType = msgspec.UNSET
     """Of a force: the buckets that would lose data."""
+    blocked: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """Of a force: why it would be refused."""
 
 
 class HealthDocument(msgspec.Struct, frozen=True):
@@ -190,7 +192,16 @@ class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True
     """Instead of `node`."""
 
 
-class _Removal(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Loses(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request that gives up members. If transactions could remain half-applied, it needs one of these fields."""
+
+    delete_buckets: tuple[str, ...] = ()
+    """Delete all keys of these buckets in the same step."""
+    accept_partial_transactions: bool = False
+    """Keep the keys as they are."""
+
+
+class _Removal(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
     stopped: bool = False
     """It has stopped for good, and what only it holds is given up. Refused if it answers."""
     even_if_running: bool = False
@@ -238,7 +249,7 @@ class AbortRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Abort the change in progress."""
 
 
-class ForceRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ForceRequest(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Remove permanently lost members without a majority."""
 
     lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]

@@ -9,6 +9,7 @@ force) gets one here, which says what it would do.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from aiohttp import web
 from msgspec import UNSET, convert, structs
@@ -22,6 +23,7 @@ from quorate.api.http.documents import (
     IntentDocument,
     JoinRequest,
     LeaveRequest,
+    Loses,
     RelocateRequest,
     RepairRequest,
     ReplaceRequest,
@@ -32,7 +34,7 @@ from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.ring.losses import Loss
 from quorate.core.ring.workers import called
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, Failure, MembershipChange, Remedy
 
 ACCEPTED = 202
 _REFUSED = "refused"
@@ -46,14 +48,21 @@ async def join(call: Call) -> web.StreamResponse:
 async def leave(call: Call) -> web.StreamResponse:
     request = await read_document(call, LeaveRequest)
     node, region = _whom(request)
-    change = MembershipChange("leave", node, region, stopped=request.stopped, even_if_running=request.even_if_running)
+    change = MembershipChange(
+        "leave", node, region, stopped=request.stopped, even_if_running=request.even_if_running, remedy=_remedy(request)
+    )
     return await _grant(call, change, request.commit)
 
 
 async def replace(call: Call) -> web.StreamResponse:
     request = await read_document(call, ReplaceRequest)
     change = MembershipChange(
-        "replace", request.node, by=request.by, stopped=request.stopped, even_if_running=request.even_if_running
+        "replace",
+        request.node,
+        by=request.by,
+        stopped=request.stopped,
+        even_if_running=request.even_if_running,
+        remedy=_remedy(request),
     )
     return await _grant(call, change, request.commit)
 
@@ -110,18 +119,25 @@ async def force(call: Call) -> web.StreamResponse:
         f"{', '.join(lost)}: removed without asking anybody, and what only they hold is given up",
         f"{', '.join(staying) or 'nobody'}: what is left; never do this while one of the lost may still run",
     ]
-    even_if_running = request.even_if_running
-    intent = _intent(call, "force", [*lost, str(even_if_running)], warnings)
+    even_if_running, remedy = request.even_if_running, _remedy(request)
+    intent = _intent(
+        call, "force", [*lost, str(even_if_running), *([] if remedy == Remedy() else [repr(remedy)])], warnings
+    )
     if request.commit is None:
-        cost = (await ask(call.store.preview_force, lost, refused=_REFUSED)).document
+        cost = (await ask(partial(call.store.preview_force, remedy=remedy), lost, refused=_REFUSED)).document
+        intent = structs.replace(intent, blocked=cost.get("blocked", UNSET))
         losses = convert(cost["losses"], list[Loss])
         return json_answer(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
     _check_commit(request.commit, intent)
 
     def begin(reply: Callable[[Admin | Failure], None]) -> None:
-        call.store.force(lost, reply, even_if_running)
+        call.store.force(lost, reply, even_if_running, remedy)
 
     return json_answer((await ask(begin, refused=_REFUSED)).document, ACCEPTED)
+
+
+def _remedy(request: Loses) -> Remedy:
+    return Remedy(request.delete_buckets, request.accept_partial_transactions)
 
 
 def _whom(request: JoinRequest | LeaveRequest) -> tuple[str, str | None]:

@@ -23,6 +23,20 @@ def even_if_running_option(function: F) -> F:
     return click.option("--even-if-running", is_flag=True, help="Continue even if the node still answers.")(function)
 
 
+def remedy_options(function: F) -> F:
+    """The fields of a `core.store.Remedy`."""
+    function = click.option(
+        "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
+    )(function)
+    return click.option(
+        "--delete-bucket",
+        "delete_buckets",
+        multiple=True,
+        metavar="BUCKET",
+        help="Delete all keys of BUCKET, in which transactions could remain half-applied. Repeatable.",
+    )(function)
+
+
 def check_answerable(yes: bool, as_json: bool) -> None:
     """Raise `UsageError` if the command needs confirmation and has no terminal to ask on."""
     if yes:

@@ -16,8 +16,9 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
+import msgspec
 
-from quorate.cli.common.confirmation import check_answerable, even_if_running_option, yes_option
+from quorate.cli.common.confirmation import check_answerable, even_if_running_option, remedy_options, yes_option
 from quorate.cli.common.options import node_options
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
@@ -27,7 +28,7 @@ from quorate.cli.membership.plan_tables import print_plan
 from quorate.cli.membership.transfers import print_transfers, watch_plan
 from quorate.cli.output.tables import show_document
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
-from quorate.core.store import FIXED_REGION
+from quorate.core.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
 """So often a plan is made again because the ring has changed in between."""
@@ -45,7 +46,7 @@ def _change_options(function: F) -> F:
 
 def _stopped_options(function: F) -> F:
     """--stopped and what belongs to it."""
-    function = even_if_running_option(function)
+    function = even_if_running_option(remedy_options(function))
     return click.option(
         "--stopped",
         is_flag=True,
@@ -89,7 +90,7 @@ def join_command(name: str | None, region: str | None, **how: Any) -> int:
 @_region_option
 @_stopped_options
 @_change_options
-def leave_command(name: str | None, region: str | None, stopped: bool, even_if_running: bool, **how: Any) -> int:
+def leave_command(name: str | None, region: str | None, **how: Any) -> int:
     """Remove NODE: it hands over its data to the other nodes, and then its process ends.
 
     If NODE is down and will not come back, add --stopped. The command is refused if fewer nodes or hosts would remain
@@ -98,7 +99,7 @@ def leave_command(name: str | None, region: str | None, stopped: bool, even_if_r
 
     A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
     """
-    return _change({"kind": "leave", **_whom(name, region), **_stopped(stopped, even_if_running)}, **how)
+    return _removal({"kind": "leave", **_whom(name, region)}, **how)
 
 
 @click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")
@@ -106,12 +107,12 @@ def leave_command(name: str | None, region: str | None, stopped: bool, even_if_r
 @click.option("--by", required=True, metavar="CANDIDATE", help="The new node, started with --join.")
 @_stopped_options
 @_change_options
-def replace_command(name: str, by: str, stopped: bool, even_if_running: bool, **how: Any) -> int:
+def replace_command(name: str, by: str, **how: Any) -> int:
     """Replace NODE with a new node, in one change.
 
     If NODE is down and will not come back, add --stopped.
     """
-    return _change({"kind": "replace", "node": name, "by": by, **_stopped(stopped, even_if_running)}, **how)
+    return _removal({"kind": "replace", "node": name, "by": by}, **how)
 
 
 @click.command("weight", epilog="\b\nExample:\n  quorate weight n2 2")
@@ -184,11 +185,21 @@ def _change(change: dict[str, Any], node: str, password: str | None, as_json: bo
     raise Unavailable(f"the ring changed {PLANS_MAX} times before the plan could be begun; try again")
 
 
-def _stopped(stopped: bool, even_if_running: bool) -> dict[str, bool]:
-    """The fields of a change."""
+def _removal(
+    change: dict[str, Any],
+    stopped: bool,
+    even_if_running: bool,
+    delete_buckets: tuple[str, ...],
+    accept_partial_transactions: bool,
+    **how: Any,
+) -> int:
+    """`_change`, with the fields of `_stopped_options`. Older nodes refuse unknown ones, so defaults are left out."""
     if even_if_running and not stopped:
         raise click.UsageError("--even-if-running needs --stopped")
-    return {"stopped": stopped, "even_if_running": True} if even_if_running else {"stopped": stopped}
+    change = {**change, "stopped": stopped, **({"even_if_running": True} if even_if_running else {})}
+    if (remedy := Remedy(delete_buckets, accept_partial_transactions)) != NO_REMEDY:
+        change["remedy"] = msgspec.to_builtins(remedy)
+    return _change(change, **how)
 
 
 def _planned(link: ClusterLink, change: dict[str, Any]) -> dict[str, Any]:

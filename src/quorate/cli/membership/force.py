@@ -13,7 +13,7 @@ from typing import Any
 import click
 import msgspec
 
-from quorate.cli.common.confirmation import check_answerable, even_if_running_option, yes_option
+from quorate.cli.common.confirmation import check_answerable, even_if_running_option, remedy_options, yes_option
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.exit_codes import ERROR
@@ -21,6 +21,7 @@ from quorate.cli.membership.transfers import print_transfers
 from quorate.core.errors import CallerError
 from quorate.core.ring.ring import Member
 from quorate.core.ring.workers import called
+from quorate.core.store import NO_REMEDY, Remedy
 
 WORD = "lost"
 ID_DIGITS_MIN = 6
@@ -31,10 +32,18 @@ ID_DIGITS_MIN = 6
     "--lost", "lost", multiple=True, required=True, metavar="NODE", help="A node that is lost for good. Repeatable."
 )
 @even_if_running_option
+@remedy_options
 @yes_option
 @node_options
 def force_command(
-    lost: tuple[str, ...], even_if_running: bool, node: str, password: str | None, as_json: bool, yes: bool
+    lost: tuple[str, ...],
+    even_if_running: bool,
+    delete_buckets: tuple[str, ...],
+    accept_partial_transactions: bool,
+    node: str,
+    password: str | None,
+    as_json: bool,
+    yes: bool,
 ) -> None:
     """Remove nodes that are lost for good, without a majority.
 
@@ -47,17 +56,19 @@ def force_command(
 
     It gives up the writes that only the lost nodes have, and any change of members or buckets in progress. The
     remaining replicas then repair each other. The prompt names the buckets that may lose data. The command is refused
-    if a lost node still answers.
+    if a lost node still answers, or if transactions could remain half-applied. The error then lists your choices.
     """
     check_answerable(yes, as_json)
+    remedy = Remedy(delete_buckets, accept_partial_transactions)
+    chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
     with ClusterLink(node, password) as link:
         members = link.ask("KV.MEMBERS")["members"]
         ring = link.ask("KV.RING")
         staying = _staying(members, lost)
         if not yes:
-            _ask(ring["cluster_id"], lost, staying, _preview(link, lost))
+            _ask(ring["cluster_id"], lost, staying, _preview(link, lost, chosen))
         insisting = ("RUNNING",) if even_if_running else ()
-        document = link.ask("KV.FORCE", json.dumps(list(lost)), *insisting, write=True)
+        document = link.ask("KV.FORCE", json.dumps(list(lost)), *insisting, *chosen, write=True)
     if as_json:
         click.echo(json.dumps(document, indent=1))
     else:
@@ -83,15 +94,17 @@ def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
     return staying
 
 
-def _preview(link: ClusterLink, lost: tuple[str, ...]) -> list[str]:
+def _preview(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
     """The warnings that the force would give. Raises `CallerError` if it is not possible."""
     try:
-        warnings: list[str] = link.ask("KV.FORCE", json.dumps(list(lost)), "PREVIEW")["warnings"]
+        cost = link.ask("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
     except CallerError as error:
         if "takes RUNNING" not in str(error):
             raise
         return ["this node runs an older version, which cannot name the buckets that lose data"]
-    return warnings
+    if cost.get("blocked"):
+        raise CallerError(f"nothing was changed: {cost['blocked'][0]}")
+    return list(cost["warnings"])
 
 
 def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: list[str]) -> None:

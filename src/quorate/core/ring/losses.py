@@ -19,7 +19,7 @@ Extent = Literal["all", "partitions", "last_writes"]
 _SENTENCES: Final[dict[Extent, str]] = {
     "all": "all data is lost in {}. Restore it from a backup before clients use it again",
     "partitions": "some partitions have no copy left in {}. Restore them from a backup",
-    "last_writes": "the last acknowledged writes may be lost in {}, and with them parts of transactions",
+    "last_writes": "the last acknowledged writes may be lost in {}",
 }
 
 
@@ -33,20 +33,25 @@ class Loss(msgspec.Struct, frozen=True):
 
 def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
     """What is lost if the members `stopped` of `side` never return."""
+    return [Loss(_shown(name), extent) for name, extent in extents(metadata, side, stopped).items()]
+
+
+def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
+    """The same by bucket, or `DEFAULTS`."""
     if not stopped:
-        return []
+        return {}
     ring = replace(metadata.ring, members=side.members, owners=side.owners, further=side.further, transition=None)
     steady = replace(metadata, ring=ring, former=None)
     views = [JointPlacements(ring, region) for region in regions_of(ring)]
     properties = steady.buckets.all_properties()
     known: dict[tuple[Quorum, bool, bool], Extent | None] = {}
-    found = []
+    found = {}
     for name, quorum in steady.quorums().items():
         kind = quorum, properties[name].strict, properties[name].every_region is True
         if kind not in known:
             known[kind] = _extent(views, quorum, properties[name], frozenset(stopped))
         if extent := known[kind]:
-            found.append(Loss(None if name == DEFAULTS else name.decode(errors="backslashreplace"), extent))
+            found[name] = extent
     return found
 
 
@@ -62,12 +67,21 @@ def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> li
     """A sentence for each bucket that loses the last of the regions to which it is confined."""
     had, has = ({member.region for member in side.members} for side in (before, after))
     return [
-        f"{_named(None if name == DEFAULTS else name.decode(errors='backslashreplace'))}: no node remains in"
+        f"{listed([name])}: no node remains in"
         f" regions={properties.regions}, so new writes will be stored in other regions. If that is not allowed, stop"
         " the clients until you have rebuilt the region"
         for name, properties in buckets.all_properties().items()
         if had.intersection(properties.region_names) and has.isdisjoint(properties.region_names)
     ]
+
+
+def listed(names: Sequence[bytes]) -> str:
+    """These buckets, or `DEFAULTS`, in a message."""
+    return ", ".join(_named(_shown(name)) for name in names)
+
+
+def _shown(name: bytes) -> str | None:
+    return None if name == DEFAULTS else name.decode(errors="backslashreplace")
 
 
 def _named(bucket: str | None) -> str:

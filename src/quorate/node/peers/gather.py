@@ -56,6 +56,8 @@ from quorate.core.messages import (
     StandingReply,
     StatusReply,
     StatusRequest,
+    TracesAsk,
+    TracesReply,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
@@ -103,6 +105,7 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     CountAsk: (CountReply,),
     StandingAsk: (StandingReply,),
     ReachableAsk: (ReachableReply,),
+    TracesAsk: (TracesReply,),
     ForwardGet: (ForwardReply,),
     ForwardPut: (ForwardReply,),
 }

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +23,7 @@ from quorate.core.ring.advance import Quorum
 from quorate.core.ring.joint import scheme_of
 from quorate.core.ring.losses import displacement_warnings, loss_warnings, losses
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.partial_transactions import Survey, refusal, remedied, remedy_warnings
 from quorate.core.ring.plan import Plan, plan_join, plan_leave, plan_relocate, plan_rename, plan_replace, plan_weight
 from quorate.core.ring.region_changes import check_kept, check_unnamed, consequences, members_in
 from quorate.core.ring.regions import tokens_by_member
@@ -30,7 +32,7 @@ from quorate.core.ring.risks import refused_for_good
 from quorate.core.ring.succession import forced, plan_with_copies, started, taken_back
 from quorate.core.ring.transition import Stage, StagedRing, move_member, side_of
 from quorate.core.ring.workers import called
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, Failure, MembershipChange, Remedy
 from quorate.node.healing.anti_entropy import ranges_text
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.peers import Peers
@@ -45,6 +47,7 @@ from quorate.node.ring.obstacles import blocked_by, no_majority, obstructs, remo
 from quorate.node.ring.plan_driver import PlanDriver
 from quorate.node.ring.plan_filling import PlanFilling
 from quorate.node.ring.reachable_members import Present, find_reachable
+from quorate.node.ring.trace_survey import TraceSurvey
 from quorate.node.view import ClusterView
 
 log = logging.getLogger(__name__)
@@ -69,6 +72,7 @@ class Reconfiguration:
         gossip: GossipRounds,
         plan_filling: PlanFilling,
         plan_driver: PlanDriver,
+        survey: TraceSurvey,
     ) -> None:
         self._ports = ports
         self._view = view
@@ -79,48 +83,64 @@ class Reconfiguration:
         self._gossip = gossip
         self._plan_filling = plan_filling
         self._plan_driver = plan_driver
+        self._survey = survey
 
     # --- commands ---
 
     def plan(self, change: MembershipChange, reply: Reply) -> None:
         """See `core.store.Store.plan`."""
 
-        def go_on() -> None:
+        def go_on(survey: Survey) -> None:
             try:
                 present = self._view.metadata
                 found, buckets = self._plan(present, change)
                 document = self._document(found, buckets)
-                document["blocked"] = obstructs(self._view, self._peers, started(present, found, buckets), change)
-                document["warnings"] += self._doubts(change)
+                begun = started(present, found, buckets)
+                remedied(begun, change.remedy)
+                document["blocked"] = obstructs(self._view, self._peers, begun, change)
+                document["blocked"] += refusal(begun, survey, change.remedy)
+                document["warnings"] += [*self._doubts(change), *remedy_warnings(change.remedy)]
             except CallerError as error:
                 reply(Failure("caller", str(error)))
             else:
                 reply(Admin(document))
 
-        self._with_majority(reply, go_on)
+        self._with_majority(reply, lambda: self._survey_for(change, reply, go_on))
+
+    def _survey_for(self, change: MembershipChange, reply: Reply, go_on: Callable[[Survey], None]) -> None:
+        try:
+            change.check()
+            lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+        else:
+            self._survey.take(lost, change.remedy, go_on)
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
         """See `core.store.Store.commit`."""
 
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
-        def begun(present: ClusterMetadata) -> ClusterMetadata:
+        def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
             # To plan takes long enough on a busy machine for the others to hang up. The next attempt must not.
             if not made or made[0][0] != present:
-                made[:] = [(present, begin(present))]
+                made[:] = [(present, begin(survey, present))]
             return made[0][1]
 
-        def begin(present: ClusterMetadata) -> ClusterMetadata:
+        def begin(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
             found, buckets = self._plan(present, change)
             if found.id != plan_id:
                 transition = present.ring.transition
                 if transition is not None and transition.plan == plan_id:
                     raise CallerError(f"plan {plan_id} has begun already")
                 raise CallerError("the ring has changed since this plan was made. Make a new plan")
-            return started(present, found, buckets)
+            return _checked(started(present, found, buckets), survey, change.remedy)
+
+        def go_on() -> None:
+            self._survey_for(change, reply, lambda survey: self._change(partial(begun, survey), reply))
 
         if not change.stopped or change.even_if_running:
-            self._change(begun, reply)
+            go_on()
             return
         try:
             numbers = self._members_meant(change)
@@ -128,13 +148,13 @@ class Reconfiguration:
             reply(Failure("caller", str(error)))
             return
         advice = "Stop it first, or leave out --stopped, and it hands over its data"
-        self._unless_running(numbers, advice, reply, lambda: self._change(begun, reply))
+        self._unless_running(numbers, advice, reply, go_on)
 
     def abort(self, reply: Reply) -> None:
         """See `core.store.Store.abort`."""
         self._change(taken_back, reply)
 
-    def force(self, lost: list[str], reply: Reply, even_if_running: bool) -> None:
+    def force(self, lost: list[str], reply: Reply, even_if_running: bool, remedy: Remedy) -> None:
         """See `core.store.Store.force`."""
         try:
             numbers = self._lost_members(lost)
@@ -144,32 +164,42 @@ class Reconfiguration:
 
         cost: dict[str, Any] = {}
 
-        def make(present: ClusterMetadata) -> ClusterMetadata:
-            after, found = _forced_with_cost(present, numbers)
+        def make(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
+            after, found = _forced_with_cost(present, numbers, remedy)
             cost.update(found)
-            return after
+            return _checked(after, survey, remedy)
 
         def answer(result: Admin | Failure) -> None:
             if isinstance(result, Admin) and cost.get("warnings"):
                 result.document.update(cost)
             reply(result)
 
+        def on_survey(survey: Survey) -> None:
+            self._decisions.force(partial(make, survey), lambda failure: self._told(failure, answer))
+
         def go_on() -> None:
-            self._decisions.force(make, lambda failure: self._told(failure, answer))
+            self._survey.take(numbers, remedy, on_survey)
 
         if even_if_running:
             go_on()
         else:
             self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
 
-    def preview_force(self, lost: list[str], reply: Reply) -> None:
+    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy) -> None:
         """See `core.store.Store.preview_force`."""
         try:
-            _, cost = _forced_with_cost(self._view.metadata, self._lost_members(lost))
+            numbers = self._lost_members(lost)
+            after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
+            remedied(after, remedy)
         except CallerError as error:
             reply(Failure("caller", str(error)))
-        else:
-            reply(Admin(cost))
+            return
+
+        def on_survey(survey: Survey) -> None:
+            blocked = refusal(after, survey, remedy)
+            reply(Admin({**cost, "blocked": blocked} if blocked else cost))
+
+        self._survey.take(numbers, remedy, on_survey)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
         """The numbers of the members that a force names. Raises `CallerError`."""
@@ -484,12 +514,21 @@ class Reconfiguration:
         }
 
 
-def _forced_with_cost(present: ClusterMetadata, lost: list[int]) -> tuple[ClusterMetadata, dict[str, Any]]:
+def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
+    """`begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain half-applied."""
+    if blocked := refusal(begun, survey, remedy):
+        raise CallerError(f"nothing was changed: {blocked[0]}")
+    return remedied(begun, remedy)
+
+
+def _forced_with_cost(
+    present: ClusterMetadata, lost: list[int], remedy: Remedy
+) -> tuple[ClusterMetadata, dict[str, Any]]:
     """(the metadata after a force, its `warnings` and `losses`). Raises `CallerError`."""
     after, warnings = forced(present, lost)
     assert after.ring.transition is not None, "a force begins a plan"
     at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
-    warnings += loss_warnings(at_risk)
+    warnings += [*loss_warnings(at_risk), *remedy_warnings(remedy)]
     warnings += displacement_warnings(after.buckets, after.ring.transition.before, after.ring.transition.after)
     for risk in refused_for_good(after):
         bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket

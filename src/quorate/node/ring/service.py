@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorate.core.membership import gossip as gossiped
 from quorate.core.membership import ring_consensus as consensus
 from quorate.core.membership.gossip import RingRank
-from quorate.core.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
+from quorate.core.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply, TracesAsk, TracesReply
 from quorate.core.ring.ring import Member
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
@@ -34,6 +34,7 @@ from quorate.node.ring.plan_filling import PlanFilling
 from quorate.node.ring.reachable_members import on_reachable_ask
 from quorate.node.ring.reconfiguration import Reconfiguration
 from quorate.node.ring.secret_rotation import SecretRotation
+from quorate.node.ring.trace_survey import TraceSurvey
 from quorate.node.ring.user_changes import UserChanges
 from quorate.node.ring.voter_recovery import VoterRecovery
 from quorate.node.serving.replica import Replica
@@ -67,8 +68,7 @@ class RingService:
         on_member_connected: Callable[[int], None],
     ) -> None:
         """`on_member_connected(number)`: somebody who has become a member is connected already."""
-        self._ports = ports
-        self._view = view
+        self._ports, self._view = ports, view
         self._peers = peers
         self._rings = rings
         self._storage = storage
@@ -90,8 +90,9 @@ class RingService:
         self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
         self._plan_driver = driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling)
         self.candidates = Candidates(ports, view, peers, rings)
+        self._survey = TraceSurvey(ports, view, peers, storage.registers.traced, filling)
         self.reconfiguration = Reconfiguration(
-            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver
+            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
         )
         self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
@@ -167,6 +168,8 @@ class RingService:
             StandingReply: self._on_standing(on_reply),
             ReachableAsk: plain(lambda member, message: on_reachable_ask(self._ports, self._peers, member, message)),
             ReachableReply: on_reply,
+            TracesAsk: plain(self._survey.on_ask),
+            TracesReply: on_reply,
         }
 
     # --- inside ---
@@ -191,6 +194,7 @@ class RingService:
                 self._lingering[number] = now_ms + LINGER_MAX_MS
                 self._rings.tell(number)  # It is in no ring that is announced to members.
         self._storage.trees.buckets_changed()
+        self._storage.registers.traced.on_ring()
         self._follow_members()
         for number in view.other_numbers:
             if number not in before:

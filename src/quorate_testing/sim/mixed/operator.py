@@ -14,7 +14,7 @@ from quorate.core.record import decode_record
 from quorate.core.record_types import NO_BALLOT, Ballot
 from quorate.core.registers import decode_register
 from quorate.core.ring.transition import StagedRing, Transition
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, Failure, MembershipChange, Remedy
 from quorate.node.node import Node
 from quorate_testing.sim.candidates import Candidates
 from quorate_testing.sim.cluster import Cluster
@@ -22,6 +22,8 @@ from quorate_testing.sim.pages import with_pages
 
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
+NOTHING_IS_LOST: Final = Remedy(accept_partial_transactions=True)
+"""The nodes cannot know that every write had arrived before a region was lost."""
 
 Reply = Callable[[Admin | Failure], None]
 Backup = list[tuple[bytes, bytes]]
@@ -129,9 +131,9 @@ class Operator:
             if all(member.region != region for member in cluster.ring.members):
                 reply(Admin({}))
             elif 2 * len(lost) >= len(cluster.ring.members):
-                node.force([member.name for member in lost], reply)
+                node.force([member.name for member in lost], reply, remedy=NOTHING_IS_LOST)
             else:
-                _commit(node, MembershipChange("leave", region=region, stopped=True), reply)
+                _commit(node, MembershipChange("leave", region=region, stopped=True, remedy=NOTHING_IS_LOST), reply)
 
         self.order(remove)
 

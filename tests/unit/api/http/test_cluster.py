@@ -9,7 +9,7 @@ import pytest
 
 from quorate.core.buckets import BucketTable
 from quorate.core.documents import hints_document
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, Failure, MembershipChange, Remedy
 from tests.unit.http_session import Session, run
 
 
@@ -228,6 +228,18 @@ def test_a_force_is_planned_and_then_committed() -> None:
         done = await http.post("/v1/cluster/force", {"lost": ["n3", "n2"], "commit": planned["id"]})
         assert done.status == 202
         assert http.store.data.lost == ["n2", "n3"]
+
+    run(story)
+
+
+def test_a_force_deletes_only_the_buckets_of_its_plan() -> None:
+    async def story(http: Session) -> None:
+        request = {"lost": ["n2"], "delete_buckets": ["b"]}
+        other = (await http.post("/v1/cluster/force", {"lost": ["n2"]})).json()
+        assert (await http.post("/v1/cluster/force", {**request, "commit": other["id"]})).status == 409
+        planned = (await http.post("/v1/cluster/force", request)).json()
+        assert (await http.post("/v1/cluster/force", {**request, "commit": planned["id"]})).status == 202
+        assert http.store.requests[-1] == ("force", "n2", Remedy(("b",)))
 
     run(story)
 

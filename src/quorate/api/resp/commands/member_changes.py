@@ -16,19 +16,21 @@ import msgspec
 
 from quorate.api.resp.command import ADMIN, Command
 from quorate.core.errors import CallerError
-from quorate.core.limits import MEMBERS_MAX
-from quorate.core.store import MembershipChange
+from quorate.core.limits import KIB, MEMBERS_MAX
+from quorate.core.store import NO_REMEDY, MembershipChange, Remedy
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 NAME_BYTES_MAX: Final = 256
 """Of a name or an id by which a member is called."""
-CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX
+REMEDY_BYTES_MAX: Final = 64 * KIB
+CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX + REMEDY_BYTES_MAX
 PLAN_ID_BYTES_MAX: Final = 64
 LOST_BYTES_MAX: Final = MEMBERS_MAX * NAME_BYTES_MAX
 
 _decode_change = msgspec.json.Decoder(MembershipChange).decode
+_decode_remedy = msgspec.json.Decoder(Remedy).decode
 _decode_names = msgspec.json.Decoder(list[str]).decode
 
 
@@ -50,22 +52,26 @@ def kv_abort(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW]`: continue without these members, which are lost for good.
+    """`KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW] [REMEDY json]`: continue without members that are lost for good.
 
-    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost.
+    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost. REMEDY: a `core.store.Remedy`.
     """
     lost: list[str] = _decoded(_decode_names, arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:
         raise CallerError("KV.FORCE has to be told which members are lost")
     for name in lost:
         _check_name(name, "a lost member")
-    option = arguments[2].upper() if len(arguments) > 2 else None
-    if option == b"PREVIEW":
-        connection.store.preview_force(lost, connection.pending_reply().tell)
-    elif option in (None, b"RUNNING"):
-        connection.store.force(lost, connection.pending_reply().tell, option is not None)
+    options, remedy = arguments[2:], NO_REMEDY
+    if len(options) >= 2 and options[-2].upper() == b"REMEDY":
+        example = 'a remedy, such as {"delete_buckets": ["b"]},'
+        options, remedy = options[:-2], _decoded(_decode_remedy, options[-1], REMEDY_BYTES_MAX, example)
+    options = [option.upper() for option in options]
+    if options == [b"PREVIEW"]:
+        connection.store.preview_force(lost, connection.pending_reply().tell, remedy)
+    elif options in ([], [b"RUNNING"]):
+        connection.store.force(lost, connection.pending_reply().tell, bool(options), remedy)
     else:
-        raise CallerError("after the lost members KV.FORCE takes RUNNING, PREVIEW or nothing")
+        raise CallerError("after the lost members KV.FORCE takes RUNNING, PREVIEW or nothing, and then REMEDY json")
 
 
 def kv_transfers(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -107,7 +113,7 @@ COMMANDS = [
     Command("kv.plan", kv_plan, 2, 2, "What a change of membership would do, without doing it", ADMIN, group="kv"),
     Command("kv.commit", kv_commit, 3, 3, "Begin a change of membership that was planned", ADMIN, group="kv"),
     Command("kv.abort", kv_abort, 1, 1, "Take the change of membership under way back", ADMIN, group="kv"),
-    Command("kv.force", kv_force, 2, 3, "Go on without members that are lost for good", ADMIN, group="kv"),
+    Command("kv.force", kv_force, 2, 5, "Go on without members that are lost for good", ADMIN, group="kv"),
     Command("kv.transfers", kv_transfers, 1, 1, "The change of membership that is under way", ADMIN, group="kv"),
     Command("kv.members", kv_members, 1, 1, "Who belongs to the cluster, and who would like to", ADMIN, group="kv"),
 ]

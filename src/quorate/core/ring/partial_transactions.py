@@ -1,0 +1,125 @@
+"""Refuse to give up members if a transaction could remain half-applied, unless the operator chooses a remedy.
+
+Each key is replicated on its own. So if a `conflicts=none` bucket loses acknowledged writes, it can lose some writes of
+a transaction and keep the others. The others have a trace (`core.transaction_traces`). These buckets are *affected*:
+
+- a bucket that loses writes, and has any trace;
+- a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
+
+Where the traces are unknown, every bucket counts as having both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.core.buckets import DEFAULTS
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import bucket_name
+from quorate.core.plain_text import shell_word
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.ring.losses import extents, listed
+from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.store import Remedy
+from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY, TRACES_LEVEL, Traces
+
+BUCKETS_NAMED_MAX: Final = 100
+_TRANSACTIONS_LEVEL: Final = 2
+_UNKNOWN: Final = Traces({}, COUNT_MAX)
+
+
+class Survey(NamedTuple):
+    """What the remaining members have answered."""
+
+    traces: Sequence[Traces] = ()
+    unfilled: Sequence[int] = ()
+    """Members that may have lost writes themselves, and have not been filled again."""
+    silent: Sequence[int] = ()
+
+
+def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
+    """`begun`, without the keys of the buckets that `remedy` deletes. Raises `CallerError`."""
+    names = remedy.bucket_names()
+    if not names:
+        return begun
+    for name in names:
+        if begun.level < _TRANSACTIONS_LEVEL or not begun.read_table().properties(name).serialised:
+            raise CallerError(f"{listed([name])} has no transactions. Leave it out of --delete-bucket")
+    return replace(begun, used_bucket_generations=begun.bucket_generations.deleted(names, begun.ring.version))
+
+
+def remedy_warnings(remedy: Remedy) -> list[str]:
+    names = remedy.bucket_names()
+    found = [f"all keys are deleted in {listed(names)}. Restore them from one backup"] if names else []
+    return found + ["transactions may remain half-applied"] * remedy.accept_partial_transactions
+
+
+def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
+    """Why the plan that begins with `begun` must not begin, in one message. Empty if it may."""
+    transition = begun.ring.transition
+    if transition is None or not transition.stopped:
+        return []
+    if remedy.accept_partial_transactions or begun.level < _TRANSACTIONS_LEVEL:
+        return []
+    members = {member.number: member.name for member in transition.before.members}
+    silent = [members[number] for number in survey.silent if number in members]
+    unfilled = [members[number] for number in survey.unfilled if number in members]
+    if begun.level < TRACES_LEVEL or silent:
+        survey = survey._replace(traces=[_UNKNOWN])
+    deleted = remedy.bucket_names()
+    names = [name for name in _affected(begun, survey) if name not in deleted]
+    if not names:
+        return []
+    reasons = ["The lost members may have the only copy of some of their writes"]
+    if unfilled:
+        reasons.append(f"{', '.join(unfilled)}: not filled yet, and may lack writes too")
+    if begun.level < TRACES_LEVEL:
+        reasons.append(f"Feature level {begun.level} does not record which buckets have had transactions")
+    elif silent:
+        reasons.append(f"{', '.join(silent)}: not answering, so any conflicts=none bucket may have had transactions")
+    return [_message(names, reasons)]
+
+
+def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
+    """The affected buckets; `DEFAULTS` stands for any that have no properties of their own."""
+    transition, table = begun.ring.transition, begun.read_table()
+    assert transition is not None, "a plan has begun"
+    before = replace(begun, buckets=table)
+    lost = extents(before, transition.before, transition.stopped)
+    exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled]) if survey.unfilled else lost
+    if not any(table.properties(name).serialised for name in exposed):
+        return []
+    found = []
+    for name, trace in sorted(_traces_by_name(before, survey.traces).items()):
+        rules = name if name in table.buckets else DEFAULTS
+        has_keys = table.properties(name).serialised and lost.get(rules) != "all"
+        if has_keys and (rules in exposed or trace & ACROSS_BUCKETS):
+            found.append(name)
+    return found
+
+
+def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[bytes, int]:
+    generations = metadata.bucket_generations
+    found: dict[bytes, int] = {}
+    for traces in notes:
+        for stored, trace in traces.buckets.items():
+            if not generations.is_dropped(stored):
+                found[bucket_name(stored)] = found.get(bucket_name(stored), 0) | trace
+    all_before = max([traces.all_before for traces in notes], default=0)
+    names = [DEFAULTS, *metadata.buckets.buckets, *generations.buckets]
+    return found | {name: ANY for name in names if min(generations.entry(name).kept()) < all_before}
+
+
+def _message(names: list[bytes], reasons: list[str]) -> str:
+    shown = names[:BUCKETS_NAMED_MAX]
+    more = f" and {len(names) - len(shown)} more" if len(names) > len(shown) else ""
+    ways = ["bring the lost members back"]
+    if DEFAULTS not in names:
+        options = " ".join(f"--delete-bucket={shell_word(name)}" for name in shown)
+        ways.append(f"add `{options}` to delete all their keys, and then restore a backup")
+    ways.append("or add `--accept-partial-transactions` to keep the keys as they are")
+    where = f"transactions could remain half-applied in {listed(shown)}{more}"
+    return f"{where}. {'. '.join(reasons)}. Either {'; '.join(ways)}"

@@ -1,0 +1,52 @@
+"""Ask the remaining members which buckets have had transactions (`core.ring.partial_transactions`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from quorate.core.messages import TracesAsk, TracesReply
+from quorate.core.ring.partial_transactions import Survey
+from quorate.core.store import Remedy
+from quorate.core.transaction_traces import TRACES_LEVEL
+from quorate.node.healing.filling import Filling
+from quorate.node.peers.gather import Answers, ask
+from quorate.node.peers.peers import Peers
+from quorate.node.ports import Ports
+from quorate.node.storage.traced_buckets import TracedBuckets
+from quorate.node.view import ClusterView
+
+TIMEOUT_MS: Final = 1_200
+
+
+class TraceSurvey:
+    """Both sides of it, for one node."""
+
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, traced: TracedBuckets, filling: Filling) -> None:
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._traced = traced
+        self._filling = filling
+
+    def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
+        """Ask all members but those `lost`, unless their answers cannot matter."""
+        view = self._view
+        if not lost or remedy.accept_partial_transactions or view.level < TRACES_LEVEL or not view.has_registers:
+            done(Survey())
+            return
+        asked = [number for number in view.other_numbers if number not in lost and number not in view.ring.stopped]
+
+        def on_answers(answers: Answers) -> None:
+            replies: dict[int, TracesReply] = {**answers, self._ports.number: self._reply(0)}
+            unfilled = [number for number, reply in replies.items() if reply.unfilled]
+            silent = [number for number in asked if number not in replies]
+            done(Survey([reply.traces for reply in replies.values()], unfilled, silent))
+
+        ask(self._peers, asked, TracesAsk, TIMEOUT_MS, on_answers)
+
+    def on_ask(self, member: int, message: TracesAsk) -> None:
+        self._ports.transport.send(member, self._reply(message.id))
+
+    def _reply(self, id: int) -> TracesReply:
+        return TracesReply(id, self._traced.traces(), bool(self._filling.partitions))
