@@ -12,6 +12,7 @@ from quorate.core.register_values import RegisterValue
 from quorate.core.store import GetRequest, PutRequest
 from quorate.core.transactions import ABORTED, CHECK, OPEN, CommitRequest
 from quorate.data.transactions.attempts import Attempts
+from quorate.node.registers import proposer
 from quorate.node.transactions import committer
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.recovery import Recovery
@@ -25,6 +26,7 @@ WIDE: Final = SimOptions(workload="transactions", seconds=2.5, nodes=7, clients=
 """Keys with different replicas are copied at different moments."""
 STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
 PAUSED: Final = SimOptions(workload="transactions", seconds=10, nodes=7, faults=("pause",))
+BRIEF: Final = SimOptions(workload="transactions", seconds=0.5, nodes=5, faults=())
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
@@ -132,3 +134,9 @@ def a_backup_does_not_pause_transactions(patches: Patches) -> None:
     patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a commit between two copies, so every seed takes one.
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
     patches.replace(BackupPause, "freeze", lambda self: None)
+
+
+@mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), BRIEF, WHY)
+def a_trace_is_not_inherited(patches: Patches) -> None:
+    patches.replace(run, "FORCE_SHARE", 1.0)
+    patches.replace(proposer, "trace_of", lambda record: 0)

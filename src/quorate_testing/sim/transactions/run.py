@@ -6,19 +6,24 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.core.keyspace import split_name
 from quorate.core.registers import is_being_written
+from quorate.core.store import Admin, Failure, Remedy
+from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
 
 BACKUP_SHARE: Final = 0.3
 CONVERSION_SHARE: Final = 0.15
-"""Both are shares of the seeds."""
+FORCE_SHARE: Final = 0.5
+"""These are shares of the seeds."""
 BACKUP_INTERVAL_S: Final = 2.5
 RESTORED: Final = "-restored"
+LAST: Final = "-last"
 
 
 class TransactionSimulation(Phases[Load]):
@@ -78,6 +83,44 @@ class TransactionSimulation(Phases[Load]):
         if backups:  # Preferably one that has caught a transaction half-way.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
+        if self.cluster.rings.newest.metadata.level > 1 and self._rng.chance(FORCE_SHARE):
+            self._lose_all_but_one()
+
+    def _lose_all_but_one(self) -> None:
+        """One member misses the first transaction of new buckets, gets some of its effects, and is then left alone."""
+        cluster, rng, keys = self.cluster, self._rng, spread("late", 6)
+        self._create_buckets(LAST)
+        survivor, *lost = rng.sample(cluster.awaited(), len(cluster.awaited()))
+        if not lost:
+            return
+        links = [link for number in lost for link in ((survivor, number), (number, survivor))]
+        for link in links:
+            cluster.network.block(*link)
+        mset = self.load.table.command("MSET", *[word for key in keys for word in (key, "1")])
+        self.load.converse(lost[0], mset, lambda _: None, LAST)
+        self.loop.run_until(self.loop.now_us + int(1000 * rng.uniform(0.0, 8_000.0)))
+        for link in links:
+            cluster.network.unblock(*link)
+        self.loop.run_until(self.loop.now_us + int(1000 * rng.uniform(0.0, 3_000.0)))
+        self._force(survivor, lost, [key.replace(":", f"{LAST}:") for key in keys])
+
+    def _force(self, survivor: int, lost: list[int], keys: list[str]) -> None:
+        """Delete all other buckets. The force must be refused, or leave all of `keys` or none."""
+        cluster, replies = self.cluster, list[Admin | Failure]()
+        for number in lost:
+            cluster.machines[number].gone = cluster.copies.gone[number] = True
+            cluster.kill(number)
+        node = cluster.machines[survivor].node
+        assert node is not None, "the cluster is at rest"
+        buckets = node.view.metadata.buckets.all_properties().items()
+        others = [name.decode() for name, one in buckets if one.serialised and not name.decode().endswith(LAST)]
+        node.force([node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others)))
+        self.wait(lambda: bool(replies), "a force is never answered")
+        self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
+        held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
+        left = [key for key, one in zip(keys, held, strict=True) if one is not None and one.siblings]
+        if isinstance(replies[0], Admin) and 0 < len(left) < len(keys):
+            self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))
 
     def _audit(self, table: Table, suffix: str = "") -> None:
         for game in self.load.games:
