@@ -197,6 +197,19 @@ def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
     assert max(planned) == 100 and 0 < max(looked_up) <= 256
 
 
+@both_kinds
+def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
+    conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_TURN", 100)
+    cluster = cluster_of(conflicts, fanout=32, level=1)
+    counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "held_bytes_of", "_joined")
+    commands = [["ECHO", "between"], ["INCR", "b:n"]] * 450
+    found = transaction(cluster, client(cluster, 1), commands)
+    assert (found[::2], found[1::2]) == ([b"between"] * 450, list(range(1, 451)))
+    assert 100 <= max(counts) <= 201
+
+
 def test_a_collection_is_converted_to_and_from_json_in_steps(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.data.typed_values._MEMBERS_PER_STEP", 50)
     cluster = cluster_of("siblings", fanout=32)

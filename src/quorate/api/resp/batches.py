@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 EXEC: Final = b"EXEC"
-_COMMANDS_PER_TURN: Final = 2_048
+_COMMANDS_PER_TURN: Final = 1_024
 _IN_THE_MIDDLE: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
     "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
@@ -60,6 +60,15 @@ class _Use(NamedTuple):
     takes_part: bool
     blocks: bool = False
     """It would wait if it ran outside the transaction."""
+
+
+class _Plan(NamedTuple):
+    parts: list[_Part]
+    first: int
+    """How many commands run before the `parts`."""
+    again: list[list[bytes]]
+    """What the connection runs next, unless the `parts` begin immediately."""
+    again_bytes: int
 
 
 class _Uses:
@@ -98,34 +107,59 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         connection.reply(replies.failure(NOT_SERVING))
         return
     if len(commands) <= _COMMANDS_PER_TURN:
-        _start(commands, finished(_uses_of(connection, commands)), watched, connection)
+        _start(commands, finished(_plan(connection, commands, watched)), watched, connection)
         return
 
     async def prepare(call: Call, arguments: list[bytes]) -> bytes:
-        await _hold(call, commands)
-        uses = await slices.stepped(call, _uses_of(connection, commands))
-        connection.prepared = deque([partial(_start, commands, uses, watched)])
-        connection.run_again([[EXEC]])
+        call.hold(await slices.stepped(call, _held_bytes(commands)))
+        plan = await slices.stepped(call, _plan(connection, commands, watched))
+        connection.prepared = deque([partial(_start, commands, plan, watched)])
+        connection.run_again([[EXEC]], held_bytes_of([EXEC]))
         return b""
 
     run_in_order(connection, Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
 
 
-async def _hold(call: Call, commands: list[list[bytes]]) -> None:
-    for begin in range(0, len(commands), slices.ITEMS_PER_TURN):
+def _ends_turn(count: int) -> bool:
+    return count > 0 and not count % _COMMANDS_PER_TURN
+
+
+def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
+    held_bytes = 0
+    for begin in range(0, len(commands), _COMMANDS_PER_TURN):
         if begin:
-            await call.pause()
-        call.hold(sum(map(held_bytes_of, commands[begin : begin + slices.ITEMS_PER_TURN])))
+            yield
+        held_bytes += sum(map(held_bytes_of, commands[begin : begin + _COMMANDS_PER_TURN]))
+    return held_bytes
+
+
+def _plan(
+    connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]
+) -> Divided[_Plan | None]:
+    """None: a bucket that they name is changing to `conflicts=none`. Raises `CallerError`."""
+    uses = yield from _uses_of(connection, commands)
+    if uses is None:
+        return None
+    parts = yield from _parts(connection, uses, bool(watched))
+    try:
+        first = yield from _runs_first(uses, parts, watched)
+    except CallerError:
+        if watched or any(use.keys for use in uses.values()):
+            raise
+        parts, first = [], 0
+    again = commands if not parts else [*commands[:first], [EXEC]] if first else []
+    return _Plan(parts, first, again, (yield from _held_bytes(again)))
 
 
 def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
     """By the places of the commands. None: a bucket that they name is changing to `conflicts=none`."""
     table, properties = connection.server.commands_for(connection), connection.store.bucket_properties
     uses: dict[int, _Use] = {}
+    shared: dict[tuple[object, ...], _Use] = {}
     known: set[bytes] = set()
     transactional: set[bytes] = set()
     for place, arguments in enumerate(commands):
-        if place and not place % _COMMANDS_PER_TURN:
+        if _ends_turn(place):
             yield
         command = table.get(arguments[0]) or table.get(arguments[0].upper())
         if command is None:
@@ -137,38 +171,27 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
                 if properties(bucket).serialised:
                     transactional.add(bucket)
         if use := _use_of(command, keys, transactional):
-            uses[place] = use
+            # Equal ones are shared, because freeing and collecting so many objects would take a long step.
+            uses[place] = shared.setdefault((use.name, *(keys or ())), use)
     # Other nodes may already have transactions in such a bucket (`require_lasting_kind`).
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
     return None if is_changing else uses
 
 
 def _start(
-    commands: list[list[bytes]],
-    uses: dict[int, _Use] | None,
-    watched: Mapping[Key, Context],
-    connection: RespConnection,
+    commands: list[list[bytes]], plan: _Plan | None, watched: Mapping[Key, Context], connection: RespConnection
 ) -> None:
-    if uses is None:
+    if plan is None:
         connection.reply(replies.failure(CHANGING_KIND))
         return
-    parts = _parts(connection, uses, bool(watched))
-    try:
-        first = _runs_first(uses, {place for part in parts for place in part.places}, watched)
-    except CallerError:
-        if watched or any(use.keys for use in uses.values()):
-            raise
-        parts, first = [], 0
     header = b"*%d\r\n" % len(commands)
-    if not parts:
-        connection.reply(header)
-        connection.run_again(commands)
-    elif not first:
-        _Batch(commands, 0, parts, watched, header).start(connection)
-    else:
-        connection.reply(header)
-        connection.prepared = deque([_Batch(commands, first, parts, watched, b"").start])
-        connection.run_again([*commands[:first], [EXEC]])
+    if plan.parts and not plan.first:
+        _Batch(commands, 0, plan.parts, watched, header).start(connection)
+        return
+    connection.reply(header)
+    if plan.parts:
+        connection.prepared = deque([_Batch(commands, plan.first, plan.parts, watched, b"").start])
+    connection.run_again(plan.again, plan.again_bytes)
 
 
 def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
@@ -193,19 +216,23 @@ def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes])
     return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
-def _parts(connection: RespConnection, uses: dict[int, _Use], watching: bool) -> list[_Part]:
-    inside = {place: use.keys or [] for place, use in uses.items() if use.takes_part}
-    blocking = {place for place in inside if uses[place].blocks}
-    if watching or connection.store.transactions() is not None:
-        whole = _Part()
-        whole.places = list(inside)
-        whole.keys = {key: None for keys in inside.values() for key in keys}
+def _parts(connection: RespConnection, uses: dict[int, _Use], watching: bool) -> Divided[list[_Part]]:
+    is_whole = watching or connection.store.transactions() is not None
+    whole, part_of, blocking = _Part(), dict[Key, _Part](), set[int]()
+    for count, (place, use) in enumerate(uses.items()):
+        if _ends_turn(count):
+            yield
+        if not use.takes_part:
+            continue
+        if use.blocks:
+            blocking.add(place)
+        if is_whole:
+            whole.keys.update(dict.fromkeys(use.keys or ()))
+        (whole if is_whole else _joined(part_of, use.keys or [])).places.append(place)
+    if is_whole:
         # One command is atomic by itself. If it is too large for that, it has to keep working.
-        is_one = len(inside) == 1 and not limits.ATOMIC_COMMAND_KEYS_MAX < len(whole.keys) <= limits.ISOLATED_KEYS_MAX
-        return [whole] if watching or blocking or (inside and not is_one) else []
-    part_of: dict[Key, _Part] = {}
-    for place, keys in inside.items():
-        _joined(part_of, keys).places.append(place)
+        is_large = limits.ATOMIC_COMMAND_KEYS_MAX < len(whole.keys) <= limits.ISOLATED_KEYS_MAX
+        return [whole] if watching or blocking or len(whole.places) > (0 if is_large else 1) else []
     return [part for part in dict.fromkeys(part_of.values()) if len(part.places) > 1 or part.places[0] in blocking]
 
 
@@ -223,12 +250,14 @@ def _joined(part_of: dict[Key, _Part], keys: list[Key]) -> _Part:
     return part
 
 
-def _runs_first(uses: dict[int, _Use], inside: set[int], watched: Mapping[Key, Context]) -> int:
+def _runs_first(uses: dict[int, _Use], parts: list[_Part], watched: Mapping[Key, Context]) -> Divided[int]:
     """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
-    if len(inside) == len(uses):
+    if sum([len(part.places) for part in parts]) == len(uses):
         return 0
-    later, first = _Uses(), 0
-    for place in reversed(uses):
+    inside, later, first = set[int]().union(*[part.places for part in parts]), _Uses(), 0
+    for count, place in enumerate(reversed(uses)):
+        if _ends_turn(count):
+            yield
         use = uses[place]
         if place in inside:
             later.add(use)
@@ -261,7 +290,7 @@ class _Batch:
         run_in_order(connection, Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
 
     async def _run(self, call: Call, arguments: list[bytes]) -> bytes:
-        await _hold(call, self._commands)
+        call.hold(await slices.stepped(call, _held_bytes(self._commands)))
         try:
             failures = await for_each(call, self._parts, lambda part: self._run_part(call.fork(), part))
         except WatchedKeyChanged:
@@ -270,13 +299,29 @@ class _Batch:
         is_whole = len(self._parts) == 1 and len(self._bodies) == len(places)
         if self._header and failures[0] is not None and (self._watched or is_whole):
             return encoded(failures[0])
-        bodies = [self._bodies.pop(place) if place in self._bodies else None for place in places]
-        known = [body for body in bodies if body is not None]
-        if len(known) == len(places):
+        return await slices.stepped(call, self._replying(call.connection, places))
+
+    def _replying(self, connection: RespConnection, places: range) -> Divided[bytes]:
+        """The replies, if all are known. Otherwise the connection runs the other commands between them."""
+        is_complete = len(self._bodies) == len(places)
+        known: list[bytes] = []
+        again: list[list[bytes]] = []
+        instead = [EXEC]
+        for begin in range(0, len(places), _COMMANDS_PER_TURN):
+            if begin:
+                yield
+            some = places[begin : begin + _COMMANDS_PER_TURN]
+            if not is_complete:
+                again += [instead if place in self._bodies else self._commands[place] for place in some]
+            bodies = [self._bodies.pop(place) for place in some if place in self._bodies]
+            known += [b"".join(bodies)] if is_complete else bodies
+            # The commands are freed here, a few in each step.
+            self._commands[some.start : some.stop] = [instead] * len(some)
+        if is_complete:
             return b"".join([self._header, *known])
-        call.connection.prepared = deque(known)
-        again = [self._commands[place] if body is None else [EXEC] for place, body in zip(places, bodies, strict=True)]
-        call.connection.run_again(again)
+        again_bytes = yield from _held_bytes(again)
+        connection.prepared = deque(known)
+        connection.run_again(again, again_bytes)
         return self._header
 
     async def _run_part(self, call: Call, part: _Part) -> Failure | None:

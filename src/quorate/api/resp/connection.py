@@ -344,9 +344,9 @@ class RespConnection:
             self.subscriber = None
             self.release()
 
-    def run_again(self, commands: list[list[bytes]]) -> None:
+    def run_again(self, commands: list[list[bytes]], held_bytes: int) -> None:
         """Run commands that were queued, before any that came after them."""
-        self._parser.put_back(commands)
+        self._parser.put_back(commands, held_bytes)
 
     def close_after_replies(self) -> None:
         """Read no more, and close once every command so far has been answered."""

@@ -174,11 +174,11 @@ class RequestParser:
             self._data = data
             self._at = 0
 
-    def put_back(self, commands: list[list[bytes]]) -> None:
-        """Give these commands once more, before what has arrived after them."""
+    def put_back(self, commands: list[list[bytes]], held_bytes: int) -> None:
+        """Give these commands once more, before what has arrived after them. `held_bytes`: of all together."""
         assert not self._again, "they are given in the order in which they came"
         self._again = commands[::-1]
-        self._again_bytes = sum([held_bytes_of(arguments) for arguments in commands])
+        self._again_bytes = held_bytes
 
     def drop_command(self) -> None:
         """Let go of commands that were put back, of a command that has arrived in part, and of what is still to come of
