@@ -53,6 +53,8 @@ PAGE_FETCHES_MAX: Final = 256
 """Keys whose pages a node fetches at the same time."""
 PAGE_FETCHES_WAITING_MAX: Final = 64
 """Messages about one key that wait for pages. Above this, the oldest is dropped."""
+CONTESTS_MAX: Final = 16
+"""Passes over large collections that a replica runs at the same time for its replies to contested puts."""
 PAGED_KEYS_NOTED_MAX: Final = 16_384
 """Keys for which a node counts the bytes of pages that it writes."""
 CHANGES_MAX: Final = CELLS_MAX + 2

@@ -6,17 +6,20 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import hiredis
+import msgspec
 import pytest
 from msgspec import msgpack
 
 from quorate.core.buckets import Conflicts
-from quorate.core.changes import adopts
+from quorate.core.cells import HASH
+from quorate.core.changes import ASSIGN, Change, adopts
 from quorate.core.limits import PAGES_KEPT_MS
 from quorate.core.messages import PagesOffer, RegisterAccept
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record import decode_record
 from quorate.core.registers import decode_register
-from quorate.core.store import PutRequest
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.sums import marks_in
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.node.test_paged_collections import both_kinds, client, cluster_of, fields, held_fields
 from tests.unit.small_cluster import SmallCluster
@@ -231,3 +234,57 @@ def test_a_script_is_stopped_in_the_middle_of_a_long_read(pages_per_turn: Longes
     assert isinstance(redis.call("EVAL", "return redis.call('smembers', KEYS[1])", 1, "b:s"), hiredis.ReplyError)
     cluster.world.run(50)
     assert 0 < max(counts) < 50
+
+
+def coordinated(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
+    """As if the request had been forwarded, so that this replica coordinates it."""
+    return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 2_000))
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_delete_with_an_old_context_and_its_retry_work_in_steps(conflicts: Conflicts, pages_per_turn: Longest):
+    cluster = cluster_of(conflicts, fanout=4)
+    redis = client(cluster, 1)
+    redis.call("HSET", "b:k", *fields(range(0, 2_400, 2)))
+    context = cluster.get(1, b"k").context
+    redis.call("HSET", "b:k", *fields(range(1, 2_400, 2)))
+    counts = pages_per_turn(cluster)
+    for _ in range(2):
+        done = coordinated(cluster, 2, PutRequest(b"b", b"k", context=context, delete=True, operation=7))
+        assert isinstance(done, PutResult)
+    assert isinstance(cluster.delete(3, b"k", done.context), PutResult)
+    cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
+    assert max(counts) < 200  # The members that stay have 400 pages.
+    assert redis.call("HKEYS", "b:k") == [name.encode() for name in fields(range(1, 2_400, 2))[::2]]
+
+
+def test_the_context_of_a_replaced_retry_covers_no_member_of_any_writer():
+    cluster = cluster_of("siblings")
+    delete = PutRequest(b"b", b"k", delete=True, operation=7)
+    assert isinstance(coordinated(cluster, 1, delete), PutResult)
+    for node in (1, 2, 3):
+        changes = tuple([Change(ASSIGN, HASH + b"%d-%d" % (node, number), b"v") for number in range(20)])
+        assert isinstance(coordinated(cluster, node, PutRequest(b"b", b"k", changes=changes)), PutResult)
+        cluster.world.run(50)
+    done = coordinated(cluster, 1, msgspec.structs.replace(delete, repeated=True))
+    assert isinstance(done, PutResult) and isinstance(cluster.delete(1, b"k", done.context), PutResult)
+    assert client(cluster, 1).call("HLEN", "b:k") == 60
+
+
+@pytest.mark.sources
+def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_turn: Longest):
+    cluster = cluster_of("siblings", fanout=4)
+    cluster.kill(3)
+    redis = client(cluster, 1)
+    redis.call("HSET", "b:k", *fields(range(1_200)))
+    assert redis.call("HINCRBY", "b:k", "last", 5) == 5
+    counts = pages_per_turn(cluster)
+    cluster.come_back(3)
+    assert cluster.bodies(b"k").count(None) == 1
+    assert isinstance(coordinated(cluster, 3, PutRequest(b"b", b"k", b"value", operation=7)), PutResult)
+    cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
+    assert cluster.counter("puts_in_two_rounds") and max(counts) < 150  # The tree has 400 pages.
+    marks = marks_in(decode_record(cluster.bodies(b"k")[0]).cells)
+    assert [(mark.name, mark.amount) for mark in marks] == [(HASH + b"last", 5)]
+    assert redis.call("GET", "b:k") == b"value"

@@ -1,101 +1,135 @@
 """Puts and deletes of a whole value, on a key that holds a paged collection in an always-writable bucket.
 
 Nearly always they replace all members, and need no page. But a context may cover only some members, and a reset leaves
-marks for the sums that it removes (`core.sums`). Then the put runs on the members that stay or have such sums.
+marks for the sums that it removes (`core.sums`). Both are selections, which are made in steps. The put then runs on an
+excerpt: those sums, and *stand-ins* for the members that stay.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable, Sequence
 
-from quorate.core.causality.version_vectors import descends
-from quorate.core.errors import CallerError
-from quorate.core.limits import COLLECTION_READ_BYTES_MAX
-from quorate.core.pages import tree
-from quorate.core.pages.layout import (
-    Named,
-    by_name,
-    cells_in,
-    cells_since,
-    joined,
-    paged_bytes,
-    paged_in,
-    split,
-    unpaged,
-)
+from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.cells import place_of
+from quorate.core.causality.dotted_version_vectors import has_ended, has_operation, with_all_attempts
+from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.pages import layout, tree
+from quorate.core.pages.layout import can_be_paged, cells_in, is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
-from quorate.core.pages.selections import foreign_sums, of_foreign_sums, selected
-from quorate.core.record_types import Actor, Cell, Paged, Record
+from quorate.core.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.core.record_types import Actor, Cell, Cells, Context, Mark, Record, VersionVector
 from quorate.core.store import PutRequest
-from quorate.core.sums import CONTEXT_SUMS_MAX, require_room_for_marks
-
-_TOO_LARGE: Final = "the key holds a very large collection; remove it with DEL first"
+from quorate.core.sums import CONTEXT_SUMS_MAX, marks_in, may_drop_marks, require_room_for_marks
 
 
-def _trees(record: Record) -> list[Paged]:
-    return [cell.value for cell in record.cells if isinstance(cell.value, Paged)]
+def trees_of(record: Record) -> list[Cell]:
+    """The cells that stand for its trees."""
+    return [cell for cell in record.cells if can_be_paged(cell.name)] if is_paged(record) else []
 
 
-def _fits_in_memory(record: Record) -> bool:
-    return paged_bytes(record) <= COLLECTION_READ_BYTES_MAX
+def sums_in(trees: Iterable[Cell]) -> int:
+    return sum([foreign_sums(top, ACTOR_MAX) for top in trees])
 
 
-def _has_sums(record: Record) -> bool:
-    return any(sums for paged in _trees(record) for _, _, sums in paged.writers)
-
-
-def needs_no_page(record: Record, request: PutRequest) -> bool:
-    if not _covers_all(record, request):
+def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
+    """True if `record` shows that an earlier attempt has done `request`. The put then removes nothing."""
+    if not request.operation:
         return False
-    if request.operation and any(sibling.operation == request.operation for sibling in record.siblings):
-        return False
-    return not _has_sums(record)
+    adds_again = len(record.siblings) > 1 and (request.context is None or last_write_wins)
+    return has_ended(record, request.operation) or not (adds_again or has_operation(record, request.operation) is None)
 
 
-def _covers_all(record: Record, request: PutRequest) -> bool:
-    return request.context is None or descends(request.context.clock, record.clock)
+def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
+    """The events whose cells a new put with this context removes."""
+    if context is None:
+        return record.clock
+    return context.clock if last_write_wins else with_all_attempts(record, context).clock
 
 
-def may_be_done(record: Record, request: PutRequest) -> bool:
-    """True if `record` knows the operation of `request`. The put then removes nothing."""
-    operation = request.operation
-    return bool(operation) and any(operation in (one.operation, *one.ends) for one in record.siblings)
+def staying(pages: PageSet, record: Record, replaced: VersionVector) -> list[Cell]:
+    """The trees of the members that `replaced` does not cover. Raises `LongSelection`, `PagesMissing`."""
+    found = []
+    for top in trees_of(record):
+        writers = [actor for actor, _, _ in paged_in(top).writers]
+        if not any(actor in replaced for actor in writers):
+            found.append(top)
+        elif not descends(replaced, {actor: record.clock[actor] for actor in writers}):
+            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items()))))
+            found += [] if unseen is None else [unseen]
+    return found
 
 
-def with_decisive_cells(pages: PageSet, record: Record, request: PutRequest, actor: Actor) -> Record:
-    """`record` without members that a new put by `actor` removes, and that leave no mark.
-
-    Raises `PagesMissing`, and `CallerError` if the others are too many.
-    """
-    seen = None if request.context is None or _covers_all(record, request) else sorted(request.context.clock.items())
-    others, trees = split(pages, record.cells, 0)
-    named: Named = {}
-    for top in trees.values():
-        # `core.sums.lacks_totals` tells large collections from small ones.
-        first = tree.between(pages, paged_in(top).root, 0, CONTEXT_SUMS_MAX + 1 if request.context else 0)
-        named.update({row[0]: cells_in(row) for row in first})
+def removed_sums(pages: PageSet, record: Record, replaced: VersionVector, actor: Actor) -> list[Cell]:
+    """Those that need marks if `actor` removes them. Raises `LongSelection`, `PagesMissing`, `CallerError`."""
+    seen = None if descends(replaced, record.clock) else tuple(sorted(replaced.items()))
+    cells: list[Cell] = []
+    for top in trees_of(record):
         if seen is None:
             require_room_for_marks(foreign_sums(top, actor))
-        if seen is not None or foreign_sums(top, actor):
-            found = selected(pages, top, of_foreign_sums(top, actor, None if seen is None else tuple(seen)))
-            if found is not None and paged_in(found).size_bytes > COLLECTION_READ_BYTES_MAX:
-                raise CallerError(_TOO_LARGE)
-            named.update(by_name(() if found is None else cells_since(pages, found)))
-    return Record(record.clock, record.siblings, joined(others, [cell for group in named.values() for cell in group]))
+        if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
+            found = selected(pages, top, of_foreign_sums(top, actor, seen))
+            if found is not None:
+                require_room_for_marks(foreign_sums(found, actor))
+                cells += layout.cells_since(pages, found)
+    return cells
 
 
-def with_all_cells(pages: PageSet, record: Record) -> Record:
-    """Raises `CallerError` if they are too many."""
-    if not _fits_in_memory(record):
-        raise CallerError(_TOO_LARGE)
-    return unpaged(pages, record)
+def for_totals(pages: PageSet, record: Record, kept: list[Cell], context: Context) -> list[Cell]:
+    """The cells that `core.sums.lacks_totals` needs: enough to tell a large collection from a small one, and more sums
+    that have grown than `context` has totals for. Raises `LongSelection`, `PagesMissing`."""
+    firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
+    grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
+    for top in kept:
+        if sums_in([top]) and (found := selected(pages, top, grown)) is not None:
+            firsts.append((found, len(context.marks) + 1))
+    rows = [row for top, count in firsts for row in tree.between(pages, paged_in(top).root, 0, count)]
+    return [cell for row in rows for cell in cells_in(row)]
 
 
-def as_contested(pages: PageSet, record: Record, keeps_cells: bool) -> Record:
-    """What `core.quorum.second_round` has to know of a record. If that is enough, or if the record is too large: one
-    cell for each writer."""
-    if (keeps_cells or _has_sums(record)) and _fits_in_memory(record):
-        return unpaged(pages, record)
-    others, trees = split(pages, record.cells, 0)
-    cells = [Cell(top.name, actor, 1, top.time) for top in trees.values() for actor, _, _ in paged_in(top).writers]
-    return Record(record.clock, record.siblings, joined(others, cells))
+def for_marks(pages: PageSet, record: Record, kept: list[Cell], sums: list[Cell], more: Sequence[Mark]) -> list[Cell]:
+    """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
+    marks = [*more, *marks_in(record.cells)] if kept and may_drop_marks(record.cells, sums, 0) else more
+    found = [layout.named(pages, top, {mark.name for mark in marks if mark.name[:1] == top.name}) for top in kept]
+    return [cell for named in found for cells in named.values() for cell in cells]
+
+
+def stand_ins(record: Record, trees: Iterable[Cell], seen: VersionVector) -> list[Cell]:
+    """For each writer of `trees`, the earliest cells that it may have there which `seen` does not cover.
+
+    So the context that the put returns covers none of the real ones. It may leave out events whose cells are gone.
+    """
+    cells = []
+    for top in trees:
+        for actor, _, _ in paged_in(top).writers:
+            # The context may come to cover a sibling. Its actor has no earlier cell that stays.
+            known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
+            counters = [end_of_block(counter) + 1 for counter in known]
+            cells += [Cell(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
+    return cells
+
+
+def excerpt_of(record: Record, members: Iterable[Cell]) -> Record:
+    """A paged `record` with these cells in place of its trees. Of two with the same dot and name, the last counts."""
+    places = {place_of(cell): cell for cell in members}
+    return _with_members(record, tuple([places[place] for place in sorted(places)]))
+
+
+def unread(record: Record, seen: VersionVector) -> Record:
+    """What the context of a put that removes no member has to know of `record`. This needs no page."""
+    return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
+
+
+def whole(pages: PageSet, excerpt: Record, trees: list[Cell]) -> Record:
+    """The record that has `trees` in place of the members of `excerpt`. Raises `PagesMissing`."""
+    record = _with_members(excerpt, tuple(trees))
+    is_small = bool(trees) and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
+    return layout.unpaged(pages, record) if is_small else record
+
+
+def with_trees_of(excerpt: Record, record: Record) -> Record:
+    return _with_members(excerpt, tuple(trees_of(record)))
+
+
+def _with_members(record: Record, members: Cells) -> Record:
+    others = [cell for cell in record.cells if not can_be_paged(cell.name)]
+    return Record(record.clock, record.siblings, layout.joined(others, members))

@@ -1,4 +1,5 @@
-"""A *selection* is a tree with some cells of another: those that have not expired, or those that need marks.
+"""A *selection* is a tree with some cells of another: those that have not expired, that a put has not seen, or that
+need marks.
 
 Finding them can take a walk over the whole collection. So a node does that in steps (`node.storage.selections`), while
 the read or write that needs the selection waits. After that, only the members that have changed are looked at again.
@@ -11,13 +12,13 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.cells import unseen_cells
+from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import amount_in
 from quorate.core.pages import tree
 from quorate.core.pages.layout import Named, cells_in, paged_in
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
 from quorate.core.pages.page_set import PageSet, PagesMissing, Row, Rows, Selected
-from quorate.core.record_types import Actor, Cell, Cells, Dot
+from quorate.core.record_types import Actor, Cell, Cells, Dot, Sum, VersionVector
 
 _NEVER: Final = 1 << 64
 _BYTES_PER_STEP: Final = 1 << 18
@@ -33,7 +34,9 @@ class Selection(NamedTuple):
     sums_beside: Actor = 0
     """If it is set: instead, all cells of the members that have a sum of another actor. This tree has no order."""
     seen: tuple[Dot, ...] | None = None
-    """With `sums_beside`: also the members with a cell that this clock does not cover."""
+    """If it is set: instead, the cells that this clock does not cover. With `sums_beside`: the sums that it covers."""
+    grown: bool = False
+    """With `seen`: only the sums whose run began within that clock. This tree has no order either."""
 
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before
@@ -41,14 +44,26 @@ class Selection(NamedTuple):
     def has(self, cell: Cell) -> bool:
         return self.since <= cell.time < self.before
 
-    def cells(self, row: Row | None) -> Cells:
+    def cells(self, row: Row | None, seen: VersionVector) -> Cells:
+        """`seen`: the same as the field."""
         cells = cells_in(row) if row is not None and self.may_be_below(row) else ()
+        if self.seen is not None:
+            return tuple([cell for cell in cells if self._has_beside(cell, seen.get(cell.actor, 0))])
         if not self.sums_beside:
             return tuple(filter(self.has, cells))
-        for cell in cells:
-            if cell.actor != self.sums_beside and amount_in(cell.value) is not None:
-                return cells
-        return cells if self.seen is not None and unseen_cells(cells, dict(self.seen)) else ()
+        return cells if any(map(self._is_foreign_sum, cells)) else ()
+
+    def _is_foreign_sum(self, cell: Cell) -> bool:
+        return cell.actor != self.sums_beside and amount_in(cell.value) is not None
+
+    def _has_beside(self, cell: Cell, counter: int) -> bool:
+        """`counter`: of its actor in `seen`."""
+        known = end_of_block(counter)
+        if cell.counter <= known:
+            return bool(self.sums_beside) and self._is_foreign_sum(cell)
+        if self.grown:
+            return isinstance(cell.value, Sum) and cell.value.run <= known
+        return not self.sums_beside
 
 
 class LongSelection(PagesMissing):
@@ -107,7 +122,7 @@ def selecting(
 
     A step that lacks pages of `top` or `source` yields the error, and is repeated.
     """
-    after = tree.EMPTY
+    after, seen = tree.EMPTY, dict(selection.seen or ())
     while True:
         try:
             pairs = _next_rows(pages, top, selection, source, after)
@@ -119,11 +134,11 @@ def selecting(
         old: Named = {}
         new: Named = {}
         for after, one, other in pairs:
-            before, now = selection.cells(one), selection.cells(other)
+            before, now = selection.cells(one, seen), selection.cells(other, seen)
             if before != now:
                 old[after], new[after] = before, now
         for _ in edit.change(old, new):
-            if selection.sums_beside:
+            if selection.sums_beside or selection.grown:
                 edit.backlog.clear()
             yield None
     for _ in edit.settle():

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.pages.excerpts import paged_if_large
-from quorate.core.pages.layout import fanout_of, is_paged
+from quorate.core.causality.cells import before_each
+from quorate.core.causality.version_vectors import descends, join
+from quorate.core.pages import layout, puts
+from quorate.core.pages.layout import is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
-from quorate.core.pages.puts import may_be_done, needs_no_page, with_all_cells, with_decisive_cells
-from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.pages.selections import foreign_sums
+from quorate.core.record import Cell, Context, Record, VersionVector, decode_record, encode_record
 from quorate.core.store import PutRequest
-from quorate.node.storage.new_versions import Coordinated, FirstRound
+from quorate.node.storage.new_versions import Coordinated, FirstRound, Redo
 from quorate.node.storage.records import Previous
 from quorate.node.storage.storage import Storage
 
@@ -30,38 +34,101 @@ class PagedPuts:
         last_write_wins: bool,
         first: FirstRound | None = None,
     ) -> Coordinated:
-        """As `NewVersions.coordinate`. Also raises `StorageError`, such as `LongSelection`."""
+        """As `NewVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
+        if first is not None:
+            return self._second_round(key, found, first[0], first[1], last_write_wins)
         record = found[0]
-        if first is None and (record is None or not record.cells):
-            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, first)
-        coordinate, store = self._new_versions.coordinate, self._store
-        sent = None if first is None else decode_record(first[0])
-        paged = [one for one in (record, sent) if one is not None and is_paged(one)]
-        if not paged or (first is None and needs_no_page(paged[0], request)):
-            return coordinate(key, found, request, ttl_ms, last_write_wins, first)
-        pages = store.of(key)
-        if first is None and not may_be_done(paged[0], request):
-            made = self._on_decisive_cells(pages, paged[0], found, request, ttl_ms, last_write_wins)
-        else:
-            if record is not None:
-                found = (with_all_cells(pages, record), found[1], found[2])
-            if first is not None and sent is not None:
-                first = (encode_record(with_all_cells(pages, sent)), first[1])
-            made = coordinate(key, found, request, ttl_ms, last_write_wins, first)
-        record = paged_if_large(pages, decode_record(made[1]), fanout_of(paged[0]))
-        store.commit(pages, record)
-        return made[0], encode_record(record), made[2], made[3], made[4]
+        if record is None or not record.cells or not is_paged(record):
+            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins)
+        return self._first_round(key, record, found, request, ttl_ms, last_write_wins)
 
-    def _on_decisive_cells(
-        self, pages: PageSet, record: Record, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
+    def _first_round(
+        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
     ) -> Coordinated:
-        """The put's own sums need no marks. It usually continues the actor in the marker."""
-        pages.selections = self._store.selections(pages.key)
-        marker, coordinate = found[1], self._new_versions.coordinate
-        if marker:
-            excerpt = with_decisive_cells(pages, record, request, marker)
-            made = coordinate(pages.key, (excerpt, marker, found[2]), request, ttl_ms, last_write_wins)
+        def make(excerpt: Record) -> Coordinated:
+            return self._new_versions.coordinate(key, (excerpt, found[1], found[2]), request, ttl_ms, last_write_wins)
+
+        context = request.context
+        if puts.is_done(record, request, last_write_wins):
+            made = make(puts.unread(record, {} if context is None else context.clock))
+            return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
+        replaced = puts.replaced_by(record, context, last_write_wins)
+        if descends(replaced, record.clock) and not puts.sums_in(puts.trees_of(record)):
+            return make(record)
+        return self._replacing(self._pages(key), record, found[1], replaced, context, make)
+
+    def _replacing(
+        self,
+        pages: PageSet,
+        record: Record,
+        marker: int,
+        replaced: VersionVector,
+        context: Context | None,
+        make: Callable[[Record], Coordinated],
+    ) -> Coordinated:
+        """`make` adds an event to an excerpt of `record`, and removes the cells that `replaced` covers."""
+        kept = puts.staying(pages, record, replaced)
+        members = puts.stand_ins(record, kept, replaced)
+        if context is not None:
+            members += puts.for_totals(pages, record, kept, context)
+
+        def made_by(actor: int) -> Coordinated:
+            sums = puts.removed_sums(pages, record, replaced, actor)
+            marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
+            return make(puts.excerpt_of(record, members + sums + marked))
+
+        # The put's own sums need no marks. It continues the actor in the marker, unless cells of that actor stay.
+        trees = puts.trees_of(record)
+        has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
+        if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
+            made = made_by(marker)
             if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
-                return made
-        excerpt = with_decisive_cells(pages, record, request, ACTOR_MAX)
-        return coordinate(pages.key, (excerpt, marker, found[2]), request, ttl_ms, last_write_wins)
+                return self._stored(pages, made, kept)
+        return self._stored(pages, made_by(ACTOR_MAX), kept)
+
+    def _second_round(
+        self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
+    ) -> Coordinated:
+        """The members that stay are those of writers whose members the first round has kept, and those that no replica
+        has told of."""
+        versions, sent = self._new_versions, decode_record(body)
+        here = found[0] or sent
+        if not is_paged(here) and not is_paged(sent):
+            outcome = versions.second_round(key, found, body, told, last_write_wins)
+            return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
+        pages, fanout = self._pages(key), layout.fanout_of(here if is_paged(here) else sent)
+        pages.selections = None
+        record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
+        spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
+        kept = puts.staying(pages, record, before_each(puts.stand_ins(sent, spared, {}), seen))
+        members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
+        body = encode_record(puts.excerpt_of(sent, members + puts.for_marks(pages, sent, spared, [], told.marks)))
+        excerpt = puts.excerpt_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
+        held = (None if found[0] is None else excerpt, found[1], found[2])
+        outcome = versions.second_round(key, held, body, told, last_write_wins)
+        if not isinstance(outcome, Redo):
+            return self._stored(pages, outcome, kept)
+        redo = outcome
+        replaced = record.clock if redo.keeps is None else redo.keeps
+        return self._replacing(
+            pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
+        )
+
+    def _pages(self, key: bytes) -> PageSet:
+        pages = self._store.of(key)
+        pages.selections = self._store.selections(key)
+        return pages
+
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Cell]) -> Coordinated:
+        record = puts.whole(pages, decode_record(made[1]), kept)
+        self._store.commit(pages, record)
+        return _with_record(made, record)
+
+
+def _paged(pages: PageSet, record: Record, fanout: int) -> Record:
+    others, trees = layout.split(pages, record.cells, fanout)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
+
+
+def _with_record(made: Coordinated, record: Record) -> Coordinated:
+    return made[0], encode_record(record), made[2], made[3], made[4]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, shows
+from quorate.core.pages.puts import unread
 from quorate.core.record import encode_record
 from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
@@ -51,7 +52,7 @@ def judge(
         if record is None:
             return Failure("unknown", FORGOTTEN)
         seen = {} if request.context is None else request.context.clock
-        result = PutResult(put_context(record, seen, None, key_hash(key)), len(record.siblings))
+        result = PutResult(put_context(unread(record, seen), seen, None, key_hash(key)), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if not request.repeated or shows(record, request.operation):
         return None

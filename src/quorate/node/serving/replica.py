@@ -7,6 +7,7 @@ passed on the way is dropped, not done; nobody waits for it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -40,6 +41,7 @@ from quorate.core.messages import (
     Write,
     WriteReply,
 )
+from quorate.core.pages.contests import Contest, contest_if_paged
 from quorate.core.pages.layout import paged_bytes
 from quorate.core.pages.page_set import PagesMissing
 from quorate.core.ports import Space
@@ -50,6 +52,7 @@ from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
+from quorate.node.serving.contests import Contests
 from quorate.node.storage.bucket_ranges import live_records
 from quorate.node.storage.records import CommitCallback
 from quorate.node.storage.storage import Storage
@@ -64,6 +67,8 @@ _NOT_READY: Final = int(Status.NOT_READY)
 _FENCED: Final = int(Status.FENCED)
 fields_of: Final[Callable[[Write | Read], Any]] = msgspec.structs.astuple
 """All fields at once, which costs compiled code as much as two of them; a later version's message may have more."""
+_Outcome = tuple[tuple[int, int], Told | Contest]
+"""The member that has sent a write and its number, and what stands beside the write."""
 
 
 class _ScanBudget:
@@ -98,6 +103,7 @@ class Replica:
         self._view = view
         self._storage = storage
         self._filling = filling
+        self._contests = Contests(ports, storage.pages)
         self._is_usable = is_usable
         self._partitions = view.ring.partitions
         self._engine = ports.engine
@@ -188,17 +194,27 @@ class Replica:
         if number:
             self._send(member, WriteReply(number, _OK if durable else _FENCED))
 
-    def _contested(self, outcome: tuple[tuple[int, int], Told], durable: bool, status: int = _CONTESTED) -> None:
-        (member, number), (others, held) = outcome
-        reply = Contested(number, status, others, held) if durable else WriteReply(number, _FENCED)
-        self._send(member, reply)
+    def _contested(self, outcome: _Outcome, durable: bool, status: int = _CONTESTED) -> None:
+        (member, number), found = outcome
+        if not durable:
+            self._send(member, WriteReply(number, _FENCED))
+        elif isinstance(found, Contest):
+            self._contests.tell(found, partial(self._tell, member, number, status))
+        else:
+            self._tell(member, number, status, found)
+
+    def _tell(self, member: int, number: int, status: int, found: Told | Status) -> None:
+        if isinstance(found, Status):
+            self._send(member, WriteReply(number, found))
+        else:
+            self._send(member, Contested(number, status, found[0], found[1]))
 
     def _stored_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
         """The write is stored. What it was to replace may be missing here, so that others have to tell."""
         member, number = origin
         self._send(member, WriteReply(number, _UNCERTAIN if durable else _FENCED))
 
-    def _contested_uncertain(self, outcome: tuple[tuple[int, int], Told], durable: bool) -> None:
+    def _contested_uncertain(self, outcome: _Outcome, durable: bool) -> None:
         self._contested(outcome, durable, _UNCERTAIN)
 
     def on_hinted_write(self, member: int, message: HintedWrite, age_ms: float) -> None:
@@ -245,7 +261,7 @@ class Replica:
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
 
-    def _hinted_beside(self, homes: tuple[int, ...], key: bytes, record: Record, flags: int) -> Told | None:
+    def _hinted_beside(self, homes: tuple[int, ...], key: bytes, record: Record, flags: int) -> Told | Contest | None:
         """What this node keeps for any of the key's `homes` beside the write that made `record`."""
         held = self._storage.hints.held(homes, key)[0]
         if held is None:
@@ -254,8 +270,9 @@ class Replica:
         last_write_wins = bool(flags & FLAG_LAST_WRITE_WINS)
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
-        merged = self._storage.pages.contested(key, record if merged == record else merged, flags)
-        return told(flags, record, merged, encode_record(held), last_write_wins, held.clock)
+        merged = record if merged == record else merged
+        found = told(flags, record, merged, encode_record(held), last_write_wins, held.clock)
+        return None if found is None else contest_if_paged(key, merged, flags, found)
 
     def on_hinted_read(self, member: int, message: HintedRead, age_ms: float) -> None:
         """What this node keeps of a key for the homes named, as if it were a replica."""

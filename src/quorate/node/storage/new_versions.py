@@ -74,6 +74,15 @@ _NO_TOTALS: Final = (
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 
 
+class Redo:
+    """A put whose second round has to do it once more. `keeps`: the cells stay that this does not cover; None: none."""
+
+    def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
+        self.own = own
+        self.seen = seen
+        self.keeps = keeps
+
+
 def _result_beside_others(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int
 ) -> PutResult:
@@ -121,21 +130,13 @@ class NewVersions:
         self._clock = clock
 
     def coordinate(
-        self,
-        key: bytes,
-        found: Previous,
-        request: PutRequest,
-        ttl_ms: int,
-        last_write_wins: bool,
-        first: FirstRound | None = None,
+        self, key: bytes, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
     ) -> Coordinated:
-        """Make the record that `request` leads to, or the second round of its put. Nothing is written yet.
+        """Make the record that `request` leads to. Nothing is written yet.
 
         `ttl_ms`: the lifetime of values that have none of their own. Raises `Overloaded` if no epoch is at hand, and
         `CallerError` for the context of another key, the operation id of another write, or too many siblings.
         """
-        if first is not None:
-            return self._second_round(key, found, *first, last_write_wins)
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
         name = key_hash(key)
@@ -270,9 +271,9 @@ class NewVersions:
         result = _result_beside_others(record, new, actor, replaced, name)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
-    def _second_round(
+    def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
-    ) -> Coordinated:
+    ) -> Coordinated | Redo:
         """Make the record with which a put goes into its second round. Raises `CallerError` if somebody has replaced
         another attempt at it."""
         record, marker, _ = found
@@ -306,16 +307,19 @@ class NewVersions:
                 last_write_wins and bool(here.siblings) and not new.siblings and told.time < context_of(here).time
             )
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
-                value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
-                keeps = before_each(kept, seen.clock) if kept or has_lost else None
-                made = self._add(
-                    found, name, seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, keeps
-                )
-                return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.origin)
+                return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
         if last_write_wins:
             new = resolve_last_write_wins(new)
         seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells))
         return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
+
+    def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
+        own, name = redo.own, key_hash(key)
+        value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
+        made = self._add(
+            found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
+        )
+        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.origin)
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """`event` of a put from here as one that is later than `after`, and the marker beside it.

@@ -27,11 +27,10 @@ from quorate.core.limits import (
     PAGES_PUSHED_MAX,
     PAGES_STAGED_MS,
 )
-from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS, Message, PagesPush
+from quorate.core.messages import Message, PagesPush
 from quorate.core.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.core.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
 from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, Selections, children_in, id_of, page_key, rows_in
-from quorate.core.pages.puts import as_contested
 from quorate.core.pages.selections import LongSelection
 from quorate.core.ports import Clock
 from quorate.core.record import Record, decode_record
@@ -52,6 +51,8 @@ _MERGED: Final = -2
 SELECTING: Final = -3
 _SELECTED: Final = -4
 """The same for selections."""
+CONTESTED: Final = -5
+"""This holder and those below it: passes for the replies to contested puts."""
 
 
 class LongMerge(PagesMissing):
@@ -391,9 +392,3 @@ class PageStore:
         if merged is not left and merged is not right and is_paged(merged):
             self.commit(pages, merged)
         return merged
-
-    def contested(self, key: bytes, merged: Record, flags: int) -> Record:
-        """`merged` in the form that `core.quorum.second_round.told` needs for a write with these flags."""
-        if flags & FLAG_CHANGES_CELLS or not is_paged(merged):
-            return merged
-        return as_contested(self.of(key), merged, bool(flags & FLAG_KEEPS_CELLS))

@@ -24,6 +24,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.envelope import digest_of, pack, unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.messages import NO_PREVIOUS
+from quorate.core.pages.contests import contest_if_paged
 from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
@@ -278,11 +279,9 @@ class RecordStore:
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
         if contested is not None:
-            found = told(
-                flags, theirs, self.pages.contested(key, merged, flags), mine_body, last_write_wins, mine.clock
-            )
+            found = told(flags, theirs, merged, mine_body, last_write_wins, mine.clock)
             if found is not None:
-                callback, argument = contested, (argument, found)
+                callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))
         if merged is mine:
             body = encode_record(mine)
             if body == mine_body:

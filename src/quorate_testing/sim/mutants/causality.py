@@ -157,7 +157,7 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
         new = dotted_version_vectors.sync(found[0] or sent, Record(join(sent.clock, told.clock), sent.siblings))
         return PutResult(told, len(new.siblings)), encode_record(new), 0, NO_PREVIOUS, False
 
-    patches.replace(NewVersions, "_second_round", again)
+    patches.replace(NewVersions, "second_round", again)
 
 
 @mutant("The context of a put covers siblings that its writer has not seen.", ("D",))

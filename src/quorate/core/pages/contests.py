@@ -1,0 +1,64 @@
+"""What a replica tells the coordinator of a put that was to replace everything, if a paged collection stands beside it.
+
+`core.quorum.second_round` needs the sums among the members, or the first event of each writer. Finding either takes a
+pass over the collection. The put is stored first, and only the reply waits for the steps of that pass.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from quorate.core.causality.cells import before_each
+from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
+from quorate.core.pages import tree
+from quorate.core.pages.layout import can_be_paged, cells_in, paged_in
+from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.puts import sums_in, trees_of
+from quorate.core.quorum.second_round import Told
+from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Record
+from quorate.core.steps import Divided
+from quorate.core.sums import marks_for
+
+_BYTES_PER_STEP: Final = 1 << 18
+
+
+@dataclass(frozen=True)
+class Contest:
+    """A reply that needs a pass over the trees of `merged`."""
+
+    key: bytes
+    merged: Record
+    keeps_cells: bool
+    others: Context
+    """As far as it follows from the record alone."""
+
+
+def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | Contest:
+    """`found`: what `told` makes of `merged` without its pages."""
+    trees, keeps_cells = [] if flags & FLAG_CHANGES_CELLS else trees_of(merged), bool(flags & FLAG_KEEPS_CELLS)
+    return Contest(key, merged, keeps_cells, found[0]) if trees and (keeps_cells or sums_in(trees)) else found
+
+
+def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
+    """What `told` makes of the record with all its cells. Raises `PagesMissing`."""
+    merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
+    clock, marks = merged.clock, list(others.marks)
+    if contest.keeps_cells:
+        clock = before_each([cell for cell in merged.cells if not can_be_paged(cell.name)], clock)
+    wanted = min(len(marks) + sums_in(trees), CONTEXT_MARKS_MAX)
+    leaves = size_bytes = 0
+    for top in trees:
+        for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
+            cells = [cell for row in rows for cell in cells_in(row)]
+            if contest.keeps_cells:
+                clock = before_each(cells, clock)
+            elif len(marks) < wanted:
+                marks += marks_for(cells)
+            else:
+                break
+            leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
+            if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
+                leaves = size_bytes = 0
+                yield
+    return Context(clock, others.time, 0, others.ended, tuple(marks[:CONTEXT_MARKS_MAX])), b""

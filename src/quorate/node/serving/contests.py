@@ -1,0 +1,52 @@
+"""Works out a replica's replies to contested puts on large collections, in steps (`core.pages.contests`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.core.errors import StorageError
+from quorate.core.limits import CONTESTS_MAX
+from quorate.core.messages import Status
+from quorate.core.pages.contests import Contest, telling
+from quorate.core.pages.layout import roots_of
+from quorate.core.quorum.second_round import Told
+from quorate.node.peers.steps import pause, run
+from quorate.node.ports import Ports
+from quorate.node.storage.pages import CONTESTED, PageStore
+
+_HOLDERS: Final = range(CONTESTED, CONTESTED - CONTESTS_MAX, -1)
+
+
+class Contests:
+    """Of one node."""
+
+    def __init__(self, ports: Ports, store: PageStore) -> None:
+        self._ports = ports
+        self._store = store
+        self._free = list(_HOLDERS)
+
+    def tell(self, contest: Contest, reply: Callable[[Told | Status], None]) -> None:
+        """A status is a refusal: the replica's copy must not count without what stands beside it."""
+        if self._free:
+            run(self._told(contest, self._free.pop()), reply)
+        else:
+            reply(Status.OVERLOADED)
+
+    async def _told(self, contest: Contest, holder: int) -> Told | Status:
+        store, key = self._store, contest.key
+        steps = telling(store.of(key), contest)
+        store.hold(key, holder, roots_of(contest.merged.cells))
+        found: Told | Status
+        try:
+            while True:
+                next(steps)
+                await pause(self._ports, 0)
+        except StopIteration as end:
+            found = end.value
+        except StorageError as error:
+            store.restore(error)
+            found = Status.FENCED
+        store.hold(key, holder, [])
+        self._free.append(holder)
+        return found

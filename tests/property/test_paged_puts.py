@@ -1,0 +1,148 @@
+"""Puts of whole values on paged collections against the same puts on unpaged ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from itertools import count
+from typing import Any
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.core.causality.actor import make_actor
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cells import unseen_cells
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.missed_writes import replies_of
+from quorate.core.causality.version_vectors import covers, descends
+from quorate.core.changes import Change
+from quorate.core.errors import CallerError
+from quorate.core.keyspace import key_hash, storage_key
+from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS
+from quorate.core.pages import layout
+from quorate.core.pages.contests import Contest, contest_if_paged, telling
+from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.selections import LongSelection
+from quorate.core.quorum.second_round import told
+from quorate.core.record import Context, Record, decode_record, encode_record
+from quorate.core.steps import finished
+from quorate.core.store import PutRequest, got
+from quorate.core.sums import marks_in
+from quorate.node.serving.paged_puts import PagedPuts
+from quorate.node.storage.new_versions import Coordinated
+from tests.property.test_pages import FANOUT, replicas, writes
+from tests.unit.small_cluster import SmallCluster
+
+histories = st.lists(st.tuples(replicas, writes), min_size=3, max_size=8)
+_numbers = count()
+
+
+@cache
+def cluster() -> SmallCluster:
+    return SmallCluster(size=3)
+
+
+class Key:
+    """Paged versions of one key. The first writer is the node that coordinates the puts."""
+
+    def __init__(self, history: list[tuple[int, tuple[Change, ...]]], last_write_wins: bool) -> None:
+        self.storage, self.last_write_wins = cluster().nodes[1].storage, last_write_wins
+        self.key = storage_key(0, b"b", b"k%d" % next(_numbers))
+        self.actors = [self.storage.epochs.mint(), make_actor(2, 1), make_actor(3, 1)]
+        self.versions = [Record({}, [])]
+        for writer, changes in history:
+            self.versions.append(self.written(self.versions[-1], writer, changes))
+
+    def written(self, record: Record, writer: int, changes: tuple[Change, ...]) -> Record:
+        pages, time = self.storage.pages.of(self.key), self.storage.new_versions.time_after(0)
+        write = RecordWrite(pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), Rules(), FANOUT)
+        replies_of(write.cells, [changes])
+        result = write.result()
+        self.storage.pages.commit(pages, result)
+        return result
+
+    def plain(self, record: Record) -> Record:
+        return layout.unpaged(self.storage.pages.of(self.key), record)
+
+    def context(self, version: int) -> Context:
+        return got(self.versions[version % len(self.versions)], key_hash(self.key), 0).context
+
+    def put(self, record: Record, request: PutRequest, first: tuple[Record, Context] | None = None) -> Any:
+        """What the put makes, or its refusal."""
+        found, sent = (record, self.actors[0], NO_PREVIOUS), first and (encode_record(first[0]), first[1])
+        while True:
+            try:
+                return PagedPuts(self.storage).coordinate(self.key, found, request, 0, self.last_write_wins, sent)
+            except LongSelection as wanted:
+                assert cluster().call(self._selecting(wanted)) == [None]
+            except CallerError as error:
+                return str(error)
+
+    def _selecting(self, wanted: LongSelection) -> Callable[[Callable[[Any], None]], None]:
+        return lambda reply: self.storage.pages.select(wanted, lambda failure: reply([failure]))
+
+    def assert_alike(self, made: Coordinated | str, model: Coordinated | str, before: Record) -> None:
+        """But for the actor and the time of the new event."""
+        if isinstance(made, str) or isinstance(model, str):
+            assert made == model
+            return
+        record, expected = decode_record(made[1]), decode_record(model[1])
+        assert self._shown(self.plain(record), before) == self._shown(expected, before)
+        if layout.is_paged(record):  # Also the order by score and the summaries are those of these members.
+            pages = self.storage.pages.of(self.key)
+            assert layout.split(pages, record.cells, 0)[1] == layout.split(pages, expected.cells, FANOUT)[1]
+        assert (made[0].siblings, made[2:]) == (model[0].siblings, model[2:])
+        context, exact = made[0].context.clock, model[0].context.clock
+        assert descends(exact, {actor: counter for actor, counter in context.items() if actor in before.clock})
+        assert unseen_cells(expected.cells, context) == unseen_cells(expected.cells, exact)
+        assert [covers(context, *one.dot) for one in record.siblings] == [
+            covers(exact, *one.dot) for one in expected.siblings
+        ]
+
+    def _shown(self, record: Record, before: Record) -> tuple[object, ...]:
+        clock = [record.clock[actor] for actor in before.clock]
+        siblings = [(one.value, one.kind, one.operation) for one in record.siblings]
+        return clock, len(record.clock), siblings, unseen_cells(record.cells, {}), set(marks_in(record.cells))
+
+
+@settings(max_examples=80)
+@given(histories, st.none() | st.integers(0, 8), st.booleans(), writes)
+def test_a_put_and_its_retry(history: list, version: int | None, last_write_wins: bool, later: tuple):
+    key = Key(history, last_write_wins)
+    context = None if version is None else key.context(version)
+    request = PutRequest(b"b", b"k", context=context, delete=True, operation=7)
+    record = key.versions[-1]
+    made = key.put(record, request)
+    key.assert_alike(made, key.put(key.plain(record), request), record)
+    if not isinstance(made, str):
+        other = key.written(record, 1, later)
+        record = key.storage.pages.synced(key.key, decode_record(made[1]), other)
+        key.assert_alike(key.put(record, request), key.put(key.plain(record), request), record)
+
+
+@settings(max_examples=80)
+@given(histories, st.integers(0, 8), st.integers(0, 8), st.sampled_from(["alone", "changed", "replaced"]), writes)
+def test_a_contested_put(history: list, missed: int, arrived: int, meanwhile: str, later: tuple):
+    key = Key([(1 + writer % 2, changes) for writer, changes in history], False)
+    store, request = key.storage.pages, PutRequest(b"b", b"k", b"value")
+    sent = decode_record(key.put(key.versions[missed % (len(key.versions) - 1)], request)[1])
+    merged = store.synced(key.key, key.versions[-1], sent)
+    rival = Record(merged.clock, [*sent.siblings, *decode_record(key.put(sent, request)[1]).siblings], merged.cells)
+    for flags, held in ((FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS, rival), (FLAG_REPLACES_ALL, merged)):
+        found, model = [told(flags, sent, one, b"", False, {}) for one in (held, key.plain(held))]
+        if found is None:
+            assert model is None
+            return
+        answer = contest_if_paged(key.key, held, flags, found)
+        others = (finished(telling(store.of(key.key), answer)) if isinstance(answer, Contest) else answer)[0]
+        assert (others, b"") == model
+    here = sent
+    if meanwhile == "replaced":
+        here = decode_record(key.put(sent, PutRequest(b"b", b"k", delete=True))[1])
+        others = Context(others.clock, key.storage.new_versions.time_after(0), marks=others.marks)
+    here = store.synced(key.key, here, key.versions[arrived % len(key.versions)])
+    if meanwhile == "changed":
+        here = store.synced(key.key, here, key.written(key.versions[-1], 1, later))
+    made = key.put(here, request, (sent, others))
+    key.assert_alike(made, key.put(key.plain(here), request, (sent, others)), here)
