@@ -40,7 +40,7 @@ _numbers = count()
 
 @cache
 def cluster() -> SmallCluster:
-    return SmallCluster(size=3)
+    return SmallCluster(size=3, level=2)  # Level 3 would keep marks in trees, which unpaged records cannot.
 
 
 class Key:
@@ -56,7 +56,9 @@ class Key:
 
     def written(self, record: Record, writer: int, changes: tuple[Change, ...]) -> Record:
         pages, time = self.storage.pages.of(self.key), self.storage.new_versions.time_after(0)
-        write = RecordWrite(pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), Rules(), FANOUT)
+        write = RecordWrite(
+            pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), Rules(level=2), FANOUT
+        )
         replies_of(write.cells, [changes])
         result = write.result()
         self.storage.pages.commit(pages, result)

@@ -157,7 +157,7 @@ def rehearsed(pages: PageSet, record: Record, changes: tuple[Change, ...], event
 def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
-    rules = Rules(ttl_ms, apart_since_ms=int(apart))
+    rules = Rules(ttl_ms, 2, apart_since_ms=int(apart))  # `test_mark_trees` has the marks of level 3.
     earlier = None
     for step, at, argument in history:
         if step == "wait":

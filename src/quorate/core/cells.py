@@ -24,7 +24,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.core.numbers import number_of, text_of, total
-from quorate.core.record_types import Cell, Cells, CellValue, Sibling, StoredValue, Sum
+from quorate.core.record_types import Cell, Cells, CellValue, MarkedSum, Sibling, StoredValue, Sum
 
 LATEST: Final = b""
 """Every write of cells assigns this one. It shows the time of the write, even of a removal, and the lifetime that the
@@ -101,6 +101,8 @@ def amount_in(value: StoredValue) -> int | float | None:
     if isinstance(value, bytes):
         return None
     if type(value) is Sum:  # `isinstance` is slow when the answer is no.
+        return value.amount
+    if type(value) is MarkedSum:
         return value.amount
     return value if isinstance(value, (int, float)) else None
 

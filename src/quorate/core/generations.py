@@ -24,6 +24,7 @@ from typing import Final
 from quorate.core.causality.dotted_version_vectors import live_siblings, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import COUNTER, EXPIRY, cells_of, has_names, lifetime_cells, value_cells
+from quorate.core.marked_sums import without_expired
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Lifetime, Record, Sibling
 
 _since: Final = attrgetter("since")
@@ -133,8 +134,7 @@ def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -
         found.siblings = [one for one in siblings if one.time >= since]
     if any_ended or any(isinstance(cell.value, Lifetime) and cell.value.keeps_expired for cell in heads):
         found.expired = tuple([cell for cell in values if cell.time < since])
-        if found.expired:
-            found.cells = tuple([cell for cell in values if cell.time >= since])
+        found.cells = without_expired(values, since)
     return found
 
 

@@ -151,8 +151,33 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     """The average number of rows in a page."""
 
 
-UnpagedValue = CellValue | Sum | Mark | Lifetime
-StoredValue = UnpagedValue | Paged
+CHECKPOINTS_MAX: Final = 16
+"""Of one sum. It gets several only from lifetimes that were set while its actor was out of touch."""
+Checkpoint = tuple[Counter, Count, Amount]
+"""The counter and HLC time of an increment, and the total of its run by then."""
+
+
+class MarkedSum(Sum, frozen=True, tag=5):
+    """A sum with marks of its own (`core.marked_sums`). Its `amount` lacks what was reset. From feature level 3."""
+
+    total: Amount
+    reset: Count = 0
+    """The counter of the last increment that a reset has seen; 0: none has."""
+    checkpoints: Annotated[tuple[Checkpoint, ...], Meta(max_length=CHECKPOINTS_MAX)] = ()
+    """Later than that, in their order."""
+
+
+class MarkTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
+    """Stands for a mark of each sum in `tree` that `seen` covers (`core.pages.mark_trees`). From feature level 3."""
+
+    tree: Paged
+    seen: Annotated[tuple[Dot, ...], Meta(max_length=1 << 20)]
+    reset: bool
+    """As a mark's."""
+
+
+UnpagedValue = CellValue | Sum | MarkedSum | Mark | Lifetime
+StoredValue = UnpagedValue | Paged | MarkTree
 
 
 class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):

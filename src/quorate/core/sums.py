@@ -17,6 +17,8 @@ Marks are cells, so they merge like all others. Their number is bounded:
   `DELIVERY_MS` to answer. If that is not enough, it is refused.
 The mark of a run that the record still holds is never dropped, because readers need it.
 
+From feature level 3, a paged collection keeps all but a few marks in trees instead (`core.pages.mark_trees`).
+
 A context carries the totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the coordinator takes
 them from its own record. It refuses the write if that record is older than the context, or a run has grown since.
 """
@@ -36,10 +38,9 @@ from quorate.core.causality.version_vectors import descends, end_of_block
 from quorate.core.cells import COUNTER, EXPIRY, HASH, MARK, SORTED_SET, amount_in, cells_of
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX
-from quorate.core.numbers import amount_of, total
+from quorate.core.marked_sums import rest_of
 from quorate.core.pages.layout import are_paged
-from quorate.core.ranges import FLOAT_MAX
-from quorate.core.record_types import PARTIAL, Actor, Cell, Cells, Context, Dot, Mark, Paged, Record, Sum
+from quorate.core.record_types import PARTIAL, Actor, Cell, Cells, Context, Dot, Mark, MarkedSum, Paged, Record, Sum
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
@@ -86,10 +87,16 @@ def marks_for(cells: Iterable[Cell], reset: bool = True) -> list[Mark]:
     """The marks of a write that has seen the sums among `cells`."""
     marks = []
     for cell in cells:
-        amount = amount_in(cell.value)
+        amount = _total_in(cell)
         if amount is not None:
             marks.append(Mark(cell.name, cell.actor, run_of(cell)[2], cell.counter, cell.time, amount, reset))
     return marks
+
+
+def _total_in(cell: Cell) -> int | float | None:
+    """All that the run of a sum has added, whatever was reset. None: `cell` was assigned."""
+    value = cell.value
+    return value.total if type(value) is MarkedSum else amount_in(value)
 
 
 def counting_marks(cells: Cells, since: int) -> dict[Run, Mark]:
@@ -117,15 +124,21 @@ def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
         while at < len(cells) and cells[at].name == name:
             cell = cells[at]
             at += 1
-            amount = amount_in(cell.value)
+            amount = _total_in(cell)
             mark = None if amount is None else marks.get(run_of(cell))
             if amount is None or mark is None:
                 result.append(cell)
             elif mark.counter < cell.counter:
-                rest = max(-FLOAT_MAX, min(amount_of(total([amount, -mark.amount])), FLOAT_MAX))
-                result.append(Cell(name, cell.actor, cell.counter, cell.time, Sum(run_of(cell)[2], rest)))
+                result.append(Cell(name, cell.actor, cell.counter, cell.time, _rest(cell, amount, mark)))
     result += cells[at:]
     return tuple(result)
+
+
+def _rest(cell: Cell, amount: int | float, mark: Mark) -> Sum:
+    value, rest = cell.value, rest_of(amount, mark.amount)
+    if isinstance(value, MarkedSum) and value.reset > mark.counter:
+        return MarkedSum(value.run, value.amount, rest, value.reset)
+    return Sum(mark.run, rest)
 
 
 def marks_after(

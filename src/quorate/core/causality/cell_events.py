@@ -65,6 +65,10 @@ class Rules:
         self.contact_changed_ms = 0
         """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
 
+    def in_touch_ms(self, now_ms: int) -> int | None:
+        """For how long all replicas have been reachable. None: one may be cut off."""
+        return None if self.apart_since_ms else now_ms - self.contact_changed_ms
+
 
 def writes_level_2(record: Record | None, level: int) -> bool:
     """Members adopt a level at different moments. A record that is in the new form shows that it was raised."""
@@ -272,8 +276,7 @@ class CellEvent:
                 new += marks_for(cells_of(cells, name))
         if self.sets_lifetime and self.expiry_ms:
             new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
-        rules, dot = self._rules, (self.actor, self.counter)
-        in_touch_ms = None if rules.apart_since_ms else self.now_ms - rules.contact_changed_ms
+        dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
         return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, in_touch_ms)
 
 

@@ -56,6 +56,7 @@ from quorate.core.record_types import (
     CellValue,
     Context,
     Mark,
+    MarkedSum,
     Record,
     Sibling,
     StoredValue,
@@ -356,8 +357,9 @@ class CellWrite:
         """The run that this actor continues. One that was reset in part stays as it is."""
         marks = self.event.marks
         for cell in cells:
-            is_own = cell.actor == self._actor and read.amount_in(cell.value) is not None
-            if is_own and not (marks and run_of(cell) in marks):
+            value = cell.value
+            is_own = cell.actor == self._actor and read.amount_in(value) is not None
+            if is_own and not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
                 return cell
         return None
 

@@ -15,12 +15,14 @@ from typing import Final
 
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import MARK
-from quorate.core.record_types import Actor, Cell, Cells, Paged, Record, VersionVector
+from quorate.core.marked_sums import joined_twins
+from quorate.core.record_types import Actor, Cell, Cells, MarkTree, Paged, Record, VersionVector
 
 _BLOCK_CELLS: Final = 256
 """A power of 4."""
 _FEW: Final = 20
 """If more than one cell in so many has changed, all are sorted again."""
+_TREES: Final = (Paged, MarkTree)
 
 
 def sync_cells(left: Record, right: Record) -> Cells:
@@ -28,7 +30,7 @@ def sync_cells(left: Record, right: Record) -> Cells:
     mine, theirs = left.cells, right.cells
     if mine == theirs:
         return mine
-    assert not any(isinstance(cell.value, Paged) for cell in mine[-3:] + theirs[-3:]), "see `core.pages.merge`"
+    assert not any(type(cell.value) in _TREES for cell in mine[-3:] + theirs[-3:]), "see `core.pages.merge`"
     only_mine, others = differences(mine, theirs)
     only_theirs = {place_of(cell): cell for cell in others}
     lost: list[Cell] = []
@@ -36,10 +38,13 @@ def sync_cells(left: Record, right: Record) -> Cells:
     for cell in only_mine:
         twin = only_theirs.pop(place_of(cell), None)
         if twin is not None:
-            # Only after a store was brought back from a copy behind our back: both sides must choose alike.
-            if repr(twin.value) > repr(cell.value):
+            both = joined_twins(cell, twin)
+            if both is None:
+                # Only after a store was brought back from a copy behind our back: both sides must choose alike.
+                both = twin if repr(twin.value) > repr(cell.value) else cell
+            if both != cell:
                 lost.append(cell)
-                gained.append(twin)
+                gained.append(both)
         elif right.clock.get(cell.actor, 0) >= cell.counter:
             lost.append(cell)
     gained += [cell for cell in only_theirs.values() if left.clock.get(cell.actor, 0) < cell.counter]

@@ -126,7 +126,9 @@ class FirstEvent:
         """What a node would hold if others had not told it of the event already. It is only read, never stored."""
         if not covers(record.clock, *self.dot):
             return record
-        replaced = differences(self.built_on.cells, self.sent.cells)[0]
+        replaced, written = differences(self.built_on.cells, self.sent.cells)
+        places = {place_of(cell) for cell in written}  # A sum that has got a mark is on both sides.
+        replaced = [cell for cell in replaced if place_of(cell) not in places]
         cells = sorted([cell for cell in record.cells if cell.dot != self.dot] + replaced, key=place_of)
         siblings = [one for one in record.siblings if one.dot != self.dot]
         siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]

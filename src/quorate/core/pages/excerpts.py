@@ -3,6 +3,7 @@
 An excerpt is an ordinary record with the lifetime, the marks, and the cells that the write names. For all other cells
 of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key lives
 and which type it has, and what they do to the stand-ins is then done to the cells that these stand for.
+It has no trees of marks (`mark_trees`), because the sums already have their marks from those.
 """
 
 from __future__ import annotations
@@ -12,20 +13,20 @@ from itertools import islice
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.cell_events import PILED_UP_MAX, Rules
+from quorate.core.causality.cell_events import PILED_UP_MAX, CellEvent, Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.cells import EXPIRY, SORTED_SET, cells_of_type, value_cells
 from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, Change
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import PAGE_BYTES_MAX
-from quorate.core.pages import adoption, layout, tree
+from quorate.core.pages import adoption, layout, mark_trees, tree
 from quorate.core.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
 from quorate.core.pages.long_edits import scattered_per_step
 from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
-from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Record
-from quorate.core.sums import marks_in, may_drop_marks, require_room_for_marks
+from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Mark, Record
+from quorate.core.sums import mark_cells, marks_in, may_drop_marks, require_room_for_marks
 
 _SMALL: Final = 256
 """A cell with more bytes counts as several."""
@@ -75,6 +76,10 @@ class Excerpt:
         """At least one of `records` is paged. `actor` makes `changes` to the first. Raises `PagesMissing`."""
         self._pages = pages
         self._now_ms = now_ms
+        self._actor = actor
+        self._rules = rules
+        self._mark_trees = mark_trees.trees_in(records[0].cells)
+        self._staying_marks, self._floor = mark_trees.without_old(self._mark_trees, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.cells, self._fanout) for record in records]
         self._trees = parts[0][1]
@@ -97,7 +102,8 @@ class Excerpt:
         for record, (others, trees) in zip(records, parts, strict=True):
             found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
             cells = [cell for named in found.values() for group in named.values() for cell in group]
-            self.records.append(Record(record.clock, record.siblings, layout.joined(others, cells + stand_ins)))
+            head = mark_trees.without_trees(others)
+            self.records.append(Record(record.clock, record.siblings, layout.joined(head, cells + stand_ins)))
         tops = list(map(paged_in, self._trees.values()))
         shown = [cell for cell in self.records[0].cells if can_be_paged(cell.name)]
         self.beside = (
@@ -149,11 +155,14 @@ class Excerpt:
     def _sums_to_mark(self, top: Cell, changes: list[Change], actor: Actor) -> Named:
         """A reset or a new lifetime leaves a mark for each sum of another actor (`core.sums`)."""
         count = foreign_sums(top, actor)
-        if not count or not any(map(_marks_all_sums, changes)):
+        if not count or not any(map(_marks_all_sums, changes)) or self._is_kept_as_marks(top):
             return {}
         require_room_for_marks(count)
         found = selected(self._pages, top, of_foreign_sums(top, actor))
         return {} if found is None else layout.by_name(layout.cells_since(self._pages, found))
+
+    def _is_kept_as_marks(self, top: Cell) -> bool:
+        return mark_trees.is_kept_as_marks(top, foreign_sums(top, self._actor), self._staying_marks, self._rules.level)
 
     def _read(self, top: Cell, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
@@ -175,12 +184,11 @@ class Excerpt:
                 cells.append(Cell(name, ACTOR_MAX, 1, times[len(cells)]))
         return tuple(cells)
 
-    def whole(self, excerpt: Record, built_on: Record) -> Record:
-        """The record that `excerpt` is part of, after a write on the excerpt `built_on`.
-
-        Raises `PagesMissing`, `CallerError`.
-        """
+    def whole(self, write: CellWrite, built_on: Record) -> Record:
+        """The whole record after a write on the excerpt `built_on`. Raises `PagesMissing`, `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
+        marks = self.mark_trees_after(write.event, built_on) if write.changed else self._mark_trees
+        excerpt = write.result()
         values = tuple([cell for cell in excerpt.cells if can_be_paged(cell.name)])
         trees = []
         for kind in sorted({cell.name[:1] for cell in values}):
@@ -195,14 +203,53 @@ class Excerpt:
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
                     pages.backlog.clear()  # The order of a selection is complete.
-                before = layout.by_name([cell for group in before.values() for cell in group if selection.has(cell)])
+                before = layout.by_name([cell for group in before.values() for cell in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
+        others, marks = self._with_fewer_marks(excerpt, marks, write.event)
         refuse_oversized_pages(pages, known)
-        others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
-        if sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
+        if not marks and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
             cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
             return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
-        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, trees))
+        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
+
+    def mark_trees_after(self, event: CellEvent, built_on: Record) -> Cells:
+        """Call it before the event's `result`, to which it may add a mark."""
+        if not event.merges:
+            return ()
+        event.seen_marks += self._floor
+        if not event.cleared and not (event.sets_lifetime and event.expiry_ms):
+            return self._staying_marks
+        found = generation_of(built_on, event.now_ms)
+        if not event.cleared and not found.lives:
+            return self._staying_marks
+        tops, dot = filter(self._is_kept_as_marks, self._trees.values()), (event.actor, event.counter)
+        new = [mark_trees.kept_as_marks(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
+        return mark_trees.with_new(
+            self._staying_marks, new, found.since if found.lives else found.previous or event.time
+        )
+
+    def _with_fewer_marks(self, excerpt: Record, trees: Cells, event: CellEvent) -> tuple[list[Cell], Cells]:
+        """The cells that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
+        others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
+        marks, dot = mark_cells(excerpt.cells), (event.actor, event.counter)
+        if self._rules.level < 3 or len(marks) <= mark_trees.marks_max(self._fanout):
+            return others, trees
+        new: dict[bytes, dict[Cell, Mark]] = {}
+        for cell in marks:
+            mark = cell.value
+            is_new = cell.counter == event.counter and cell.actor == event.actor
+            if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.cells):
+                new.setdefault(mark.name[:1], {})[cell] = mark
+        for moved in new.values():
+            more = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
+            if more is not None:
+                others, trees = [cell for cell in others if cell not in moved], more
+        return others, trees
+
+    def _has_removed(self, mark: Mark, after: Cells) -> bool:
+        """True if `mark` is a reset, and the write has removed its run."""
+        is_named = mark.name in self._named.get(mark.name[:1], ())
+        return mark.reset and is_named and mark_trees.has_ended(mark, after)
 
     def _staying(self, built_on: Record, has_oldest: bool) -> Selection:
         """The cells that stay if a write has dropped some generations: the later ones, unless they have piled up."""
@@ -259,13 +306,15 @@ class RecordWrite:
             return self._adopted(self._adoption.top, self._adoption.counter)
         if self._excerpt is None:
             return paged_if_large(self._pages, self.cells.result(), self._fanout, self._changes)
-        return self._excerpt.whole(self.cells.result(), self._excerpt.records[0])
+        return self._excerpt.whole(self.cells, self._excerpt.records[0])
 
     def _adopted(self, top: Cell, counter: int) -> Record:
         event = self.cells.event
         event.since = top.time  # Cells from before the beginning of their generation would count as expired.
+        excerpt = self._excerpt
+        marks: Cells = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
         record = event.result(None, (top,), event.counter)
-        return Record({**record.clock, top.actor: counter}, record.siblings, record.cells)
+        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.cells, marks))
 
 
 def _marks_all_sums(change: Change) -> bool:

@@ -4,6 +4,8 @@ In a *paged* record, one cell stands for all cells of a type. It is named like t
 them, and its value is a `Paged`. So code that asks only for a key's type or lifetime needs no page.
 
 The tree has one row for each name, with all cells of that name. A sorted set has a second tree, ordered by score.
+
+A record with trees of marks (`mark_trees`) is paged too, even if it holds a string or a tombstone.
 """
 
 from __future__ import annotations
@@ -18,10 +20,22 @@ import msgspec
 
 from quorate.core.cells import COUNTER, EXPIRY, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
 from quorate.core.generations import generation_of
+from quorate.core.marked_sums import oldest_time
 from quorate.core.pages import tree
 from quorate.core.pages.page_set import ID_BYTES, PageSet, Row
 from quorate.core.record import decode_record
-from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Counter, Lifetime, Paged, Record, UnpagedValue
+from quorate.core.record_types import (
+    TOMBSTONE,
+    Actor,
+    Cell,
+    Cells,
+    Counter,
+    Lifetime,
+    MarkTree,
+    Paged,
+    Record,
+    UnpagedValue,
+)
 
 CELL_BYTES: Final = 40
 """What a cell counts for beside its name and its value. Part of the format."""
@@ -53,15 +67,27 @@ def is_paged(record: Record | None) -> bool:
 def are_paged(cells: Cells) -> bool:
     """Either all types of a record are paged, or none is."""
     for cell in reversed(cells):
-        if cell.name[:1] not in _NEVER_PAGED:
-            return type(cell.value) is Paged
+        if cell.name[:1] not in _NEVER_PAGED and cell.name != EXPIRY:
+            value_type = type(cell.value)
+            return value_type is Paged or value_type is MarkTree
     return False
+
+
+def _trees_of(cells: Cells) -> list[Paged]:
+    """Those of members, after those of marks."""
+    found: list[Paged] = []
+    for cell in cells if are_paged(cells) else ():
+        value = cell.value
+        if type(value) is Paged:
+            found.append(value)
+        elif type(value) is MarkTree:
+            found.append(value.tree)
+    return found
 
 
 def roots_of(cells: Cells) -> list[bytes]:
     """Of all trees that these cells name."""
-    found = [cell.value for cell in cells if isinstance(cell.value, Paged)] if are_paged(cells) else []
-    return [root for paged in found for root in (paged.root, paged.order) if root]
+    return [root for paged in _trees_of(cells) for root in (paged.root, paged.order) if root]
 
 
 def may_be_paged(body: bytes) -> bool:
@@ -98,19 +124,23 @@ def hidden_before(record: Record, now_ms: int) -> int:
 
 def fanout_of(record: Record) -> int:
     """Of a paged record."""
-    return paged_in(next(cell for cell in reversed(record.cells) if can_be_paged(cell.name))).fanout
+    return _trees_of(record.cells[-1:] if can_be_paged(record.cells[-1].name) else record.cells)[-1].fanout
 
 
 def paged_bytes(record: Record | None) -> int:
-    """The size of the cells that a record has in pages."""
-    cells = record.cells if record is not None and is_paged(record) else ()
+    """The size of the cells that a record has in pages, with its marks."""
+    return 0 if record is None else sum([paged.size_bytes for paged in _trees_of(record.cells)])
+
+
+def member_bytes(record: Record) -> int:
+    """The same without marks."""
+    cells = record.cells if is_paged(record) else ()
     return sum([cell.value.size_bytes for cell in cells if isinstance(cell.value, Paged)])
 
 
 def paged_rows(record: Record | None) -> int:
     """The number of rows in the leaves of all its trees."""
-    cells = record.cells if record is not None and is_paged(record) else ()
-    return sum([cell.value.count * (2 if cell.value.order else 1) for cell in cells if isinstance(cell.value, Paged)])
+    return 0 if record is None else sum([paged.count * (2 if paged.order else 1) for paged in _trees_of(record.cells)])
 
 
 def by_name(cells: Iterable[Cell]) -> Named:
@@ -190,12 +220,13 @@ def joined(others: Iterable[Cell], more: Iterable[Cell | None]) -> Cells:
 
 
 def unpaged(pages: PageSet, record: Record) -> Record:
-    """`record` with all its cells. This reads every page."""
+    """`record` with all its cells, and without trees of marks. This reads every page."""
     if not is_paged(record):
         return record
     others, trees = split(pages, record.cells, 0)
     cells = [cell for top in trees.values() for cell in cells_since(pages, top)]
-    return Record(record.clock, record.siblings, joined(others, cells))
+    head = [cell for cell in others if type(cell.value) is not MarkTree]
+    return Record(record.clock, record.siblings, joined(head, cells))
 
 
 def order_key(score: float, member: bytes = b"") -> bytes:
@@ -229,9 +260,8 @@ def _order_row(cells: Cells) -> Row:
 
 
 def _row_of(cells: Cells) -> Row:
-    times = [cell.time for cell in cells]
     item = _encode([(cell.actor, cell.counter, cell.time, cell.value) for cell in cells])
-    return (cells[0].name, item, 1, min(times), max(times))
+    return (cells[0].name, item, 1, min([oldest_time(cell) for cell in cells]), max([cell.time for cell in cells]))
 
 
 def _writers(old: Paged, gone: list[Cell], new: list[Cell]) -> tuple[tuple[Actor, int, int], ...]:

@@ -13,6 +13,7 @@ from typing import Final
 from quorate.core.cells import LIST, STREAM, cells_of
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.core.marked_sums import without_expired
 from quorate.core.pages import layout, tree
 from quorate.core.pages.layout import cells_in, paged_in
 from quorate.core.pages.page_set import PageSet, Row
@@ -136,7 +137,7 @@ class PagedMembers(Members):
 
     def _live(self, row: Row | None) -> Cells:
         cells = () if row is None else cells_in(row)
-        return without_marked(tuple([cell for cell in cells if cell.time >= self._hidden_before]), self._marks)
+        return without_marked(without_expired(cells, self._hidden_before), self._marks)
 
     def index(self, name: bytes) -> int:
         return tree.index(self.pages, self.shown.root, name)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.core.causality.cells import sync_cells
 from quorate.core.causality.dotted_version_vectors import context_of, sync
-from quorate.core.pages import layout, tree
+from quorate.core.pages import layout, mark_trees, tree
 from quorate.core.pages.adoption import is_builder
 from quorate.core.pages.layout import Named, cells_in, is_paged, paged_in
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
@@ -31,9 +31,18 @@ _Changes = Iterator[tuple[Named, Named]]
 class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
+    new_marks: Cells = ()
+    """The trees of marks that this side gets from the other."""
+
+    @property
+    def roots(self) -> list[bytes]:
+        return [*_roots([self.trees]), *layout.roots_of(self.new_marks)]
 
     def root(self, kind: bytes) -> bytes:
         return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
+
+    def members(self, kind: bytes) -> int:
+        return paged_in(self.trees[kind]).count if kind in self.trees else 0
 
 
 class Merge(NamedTuple):
@@ -46,7 +55,7 @@ class Merge(NamedTuple):
     @property
     def roots(self) -> list[bytes]:
         """Of all trees that a later merge needs."""
-        return _roots([self.trees, *[side.trees for side in self.sides]])
+        return [*_roots([self.trees]), *self.sides[0].roots, *self.sides[1].roots]
 
 
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
@@ -69,7 +78,7 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
     """`synced` of two records that follow `base`. It costs only what `record` has changed. None: that is too much."""
     if not is_paged(record) and not is_paged(result):
         return sync(record, result)
-    old, new = [_Side(one.clock, layout.split(pages, one.cells, fanout)[1]) for one in (base, result)]
+    old, new = _head_and_sides(pages, base, result, fanout)[2]
     steps = merging(pages, record, result, Merge(result, (old, new), new.trees))
     try:
         for _ in range(SHORT_MERGE_STEPS + 1):
@@ -83,9 +92,9 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
     """The steps of `synced`, if a side is paged. Each yields the roots that the next one needs."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
-    (left_cells, mine), (right_cells, theirs) = [layout.split(pages, side.cells, fanout) for side in (left, right)]
-    head = sync(Record(left.clock, left.siblings, left_cells), Record(right.clock, right.siblings, right_cells))
-    sides = (_Side(left.clock, mine), _Side(right.clock, theirs))
+    head, (left_cells, right_cells), sides = _head_and_sides(pages, left, right, fanout)
+    mine, theirs = sides[0].trees, sides[1].trees
+    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(mark_trees.trees_in(head.cells))]
     earlier = _if_valid(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
@@ -94,7 +103,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
         top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
         edit = LongEdit(pages, top, fanout)
         for _ in chain(chain.from_iterable(edit.change(*change) for change in changes), edit.settle()):
-            yield [*edit.roots, *_roots([trees, mine, theirs]), *([] if earlier is None else earlier.roots)]
+            yield [*edit.roots, *_roots([trees]), *needed, *([] if earlier is None else earlier.roots)]
         if edit.top is not None:
             trees[kind] = edit.top
     same = [
@@ -107,6 +116,22 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     return Merge(Record(head.clock, head.siblings, layout.joined(head.cells, trees.values())), sides, trees)
 
 
+def _head_and_sides(
+    pages: PageSet, left: Record, right: Record, fanout: int
+) -> tuple[Record, tuple[Cells, Cells], tuple[_Side, _Side]]:
+    """The merge of the cells that are never paged, those cells of each side, and the sides."""
+    (left_cells, mine), (right_cells, theirs) = [layout.split(pages, side.cells, fanout) for side in (left, right)]
+    head = sync(
+        Record(left.clock, left.siblings, mark_trees.without_trees(left_cells)),
+        Record(right.clock, right.siblings, mark_trees.without_trees(right_cells)),
+    )
+    marks = mark_trees.synced_trees(left, right, head.cells)
+    if marks:
+        head = Record(head.clock, head.siblings, layout.joined(head.cells, marks))
+    new = [tuple([cell for cell in marks if cell not in mark_trees.trees_in(own)]) for own in (left_cells, right_cells)]
+    return head, (left_cells, right_cells), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
+
+
 def _roots(several: Iterable[Trees]) -> list[bytes]:
     return [root for trees in several for top in trees.values() for root in layout.roots_of((top,))]
 
@@ -114,7 +139,7 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
 def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
     """`earlier`, with its sides in the order of `sides`, if its result stands for members that have not changed.
 
-    That is so if each side knows as much as before of the events that the other one had.
+    That is so if each side knows as much as before of the events that the other one had, and lacks the same marks.
     """
     if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
         return None
@@ -123,9 +148,15 @@ def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) ->
             min(now.clock.get(actor, 0), counter) == min(before.clock.get(actor, 0), counter)
             for now, before, opposite in ((sides[0], one, other), (sides[1], other, one))
             for actor, counter in opposite.clock.items()
-        ):
+        ) and None not in _pairs_of_marks((one, other), sides):
             return earlier._replace(sides=(one, other))
     return None
+
+
+def _pairs_of_marks(
+    before: tuple[_Side, _Side], now: tuple[_Side, _Side]
+) -> list[list[tuple[bytes, bytes, bytes]] | None]:
+    return [mark_trees.paired_roots(old.new_marks, new.new_marks) for old, new in zip(before, now, strict=True)]
 
 
 def _plan(
@@ -143,7 +174,15 @@ def _plan(
         if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
-        return earlier.trees.get(kind), _changes_since(pages, kind, earlier, sides, fanout)
+        roots = [(old.root(kind), now.root(kind)) for old, now in zip(earlier.sides, sides, strict=True)]
+        roots += [one[1:] for marks in _pairs_of_marks(earlier.sides, sides) for one in marks or () if one[0] == kind]
+        return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
+    for one, rest in ((base, other), (other, base)):
+        # The other side has removed this tree. So only what has changed in it since can stay.
+        removed = mark_trees.first_removed(one.new_marks, kind)
+        if removed and one.members(kind) > 2 * rest.members(kind):
+            roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
+            return None, _merged_again(pages, kind, {}, roots, sides, fanout)
     if kind not in base.trees:
         base, other = other, base
     top: Cell | None = base.trees[kind]
@@ -171,29 +210,42 @@ def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout:
         after: Named = {}
         for mine, theirs in step:
             held, offered = cells_in(mine) if mine else (), cells_in(theirs) if theirs else ()
-            cells = _standing(held, base.clock, offered, other.clock)
-            if cells != held:
-                name = (held or offered)[0].name
-                before[name], after[name] = held, cells
-        yield before, after
+            name = (held or offered)[0].name
+            before[name], after[name] = held, _standing(held, base.clock, offered, other.clock)
+        yield before, _with_marks(pages, after, base, other)
 
 
-def _changes_since(pages: PageSet, kind: bytes, earlier: Merge, sides: tuple[_Side, _Side], fanout: int) -> _Changes:
-    """The changes of the `earlier` result: the members that have changed on either side are merged again."""
-    (left, right), (old_left, old_right) = sides, earlier.sides
-    for now, old in ((left, old_left), (right, old_right)):
-        pairs = tree.differences(pages, old.root(kind), now.root(kind))
+def _merged_again(
+    pages: PageSet,
+    kind: bytes,
+    result: Trees,
+    roots: list[tuple[bytes, bytes]],
+    sides: tuple[_Side, _Side],
+    fanout: int,
+) -> _Changes:
+    """The changes of `result`, which is right for all members in which no pair of `roots` differs."""
+    left, right = sides
+    done: set[bytes] = set()
+    for old, now in roots:
+        pairs = tree.differences(pages, old, now)
         while names := [row[0] for one, two in islice(pairs, scattered_per_step(fanout)) if (row := one or two)]:
-            before, mine, theirs, old_mine = [
+            names = [name for name in names if name not in done]
+            done.update(names)
+            before, mine, theirs = [
                 layout.named(pages, trees[kind], names) if kind in trees else {}
-                for trees in (earlier.trees, left.trees, right.trees, old_left.trees)
+                for trees in (result, left.trees, right.trees)
             ]
-            if now is right:  # Those that have changed on both sides are done.
-                names = [name for name in names if mine.get(name) == old_mine.get(name)]
             after = {
                 name: _standing(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock) for name in names
             }
-            yield {name: before.get(name, ()) for name in names}, after
+            yield {name: before.get(name, ()) for name in names}, _with_marks(pages, after, left, right)
+
+
+def _with_marks(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
+    """`merged`, in which the sums that only one side has get the marks that only the other has."""
+    merged.update(mark_trees.marked(pages, merged, one.new_marks, other.clock))
+    merged.update(mark_trees.marked(pages, merged, other.new_marks, one.clock))
+    return merged
 
 
 def _standing(held: Cells, clock: VersionVector, offered: Cells, other_clock: VersionVector) -> Cells:

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Sequence
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import place_of
-from quorate.core.causality.dotted_version_vectors import has_ended, has_operation, with_all_attempts
-from quorate.core.causality.version_vectors import descends, end_of_block
-from quorate.core.pages import layout, tree
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
+from quorate.core.causality.version_vectors import covers, descends, end_of_block
+from quorate.core.pages import layout, mark_trees, tree
 from quorate.core.pages.layout import can_be_paged, cells_in, is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
@@ -59,11 +59,32 @@ def staying(pages: PageSet, record: Record, replaced: VersionVector) -> list[Cel
     return found
 
 
-def removed_sums(pages: PageSet, record: Record, replaced: VersionVector, actor: Actor) -> list[Cell]:
-    """Those that need marks if `actor` removes them. Raises `LongSelection`, `PagesMissing`, `CallerError`."""
+def kept_as_marks(record: Record, kept: list[Cell], actor: Actor, level: int) -> list[Cell]:
+    """The trees that become marks (`mark_trees`) if `actor` removes all members but those that are `kept`."""
+    held, left = mark_trees.trees_in(record.cells), {top.name: foreign_sums(top, actor) for top in kept}
+    removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
+    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, level)]
+
+
+def marks_after(record: Record, excerpt: Record, trees: list[Cell], replaced: VersionVector) -> Cells:
+    """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks."""
+    seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
+    events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
+    time = max(context_of(record).time, context_of(excerpt).time)
+    new = [mark_trees.kept_as_marks(top, seen, events[0].dot, time, True) for top in trees if events]
+    return mark_trees.with_new(mark_trees.trees_in(record.cells), new, time + 1)
+
+
+def removed_sums(
+    pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Cell]
+) -> list[Cell]:
+    """Those outside the trees `beside` that need marks if `actor` removes them.
+
+    Raises `LongSelection`, `PagesMissing`, `CallerError`.
+    """
     seen = None if descends(replaced, record.clock) else tuple(sorted(replaced.items()))
     cells: list[Cell] = []
-    for top in trees_of(record):
+    for top in [top for top in trees_of(record) if top not in beside]:
         if seen is None:
             require_room_for_marks(foreign_sums(top, actor))
         if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
@@ -109,7 +130,7 @@ def stand_ins(record: Record, trees: Iterable[Cell], seen: VersionVector) -> lis
 
 
 def excerpt_of(record: Record, members: Iterable[Cell]) -> Record:
-    """A paged `record` with these cells in place of its trees. Of two with the same dot and name, the last counts."""
+    """A paged `record` with these cells in place of all trees. Of two with one dot and name, the last counts."""
     places = {place_of(cell): cell for cell in members}
     return _with_members(record, tuple([places[place] for place in sorted(places)]))
 
@@ -119,17 +140,17 @@ def unread(record: Record, seen: VersionVector) -> Record:
     return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
-def whole(pages: PageSet, excerpt: Record, trees: list[Cell]) -> Record:
-    """The record that has `trees` in place of the members of `excerpt`. Raises `PagesMissing`."""
-    record = _with_members(excerpt, tuple(trees))
-    is_small = bool(trees) and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
+def whole(pages: PageSet, excerpt: Record, trees: list[Cell], marks: Cells) -> Record:
+    """The record with `trees` in place of the members of `excerpt`, and these trees of marks. Raises `PagesMissing`."""
+    record = _with_members(excerpt, (*marks, *trees))
+    is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
     return layout.unpaged(pages, record) if is_small else record
 
 
 def with_trees_of(excerpt: Record, record: Record) -> Record:
-    return _with_members(excerpt, tuple(trees_of(record)))
+    return _with_members(excerpt, (*mark_trees.trees_in(record.cells), *trees_of(record)))
 
 
 def _with_members(record: Record, members: Cells) -> Record:
-    others = [cell for cell in record.cells if not can_be_paged(cell.name)]
+    others = [cell for cell in mark_trees.without_trees(record.cells) if not can_be_paged(cell.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

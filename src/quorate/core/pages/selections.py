@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import amount_in
+from quorate.core.marked_sums import without_expired
 from quorate.core.pages import tree
 from quorate.core.pages.layout import Named, cells_in, paged_in
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
@@ -41,8 +42,8 @@ class Selection(NamedTuple):
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before
 
-    def has(self, cell: Cell) -> bool:
-        return self.since <= cell.time < self.before
+    def of(self, cells: Cells) -> Cells:
+        return without_expired(tuple([cell for cell in cells if cell.time < self.before]), self.since)
 
     def cells(self, row: Row | None, seen: VersionVector) -> Cells:
         """`seen`: the same as the field."""
@@ -50,7 +51,7 @@ class Selection(NamedTuple):
         if self.seen is not None:
             return tuple([cell for cell in cells if self._has_beside(cell, seen.get(cell.actor, 0))])
         if not self.sums_beside:
-            return tuple(filter(self.has, cells))
+            return self.of(cells)
         return cells if any(map(self._is_foreign_sum, cells)) else ()
 
     def _is_foreign_sum(self, cell: Cell) -> bool:

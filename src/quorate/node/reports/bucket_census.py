@@ -28,7 +28,7 @@ from quorate.core.generations import generation_of
 from quorate.core.keyspace import bucket_name, prefix_end
 from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.core.messages import CensusAsk, CensusReply, Status
-from quorate.core.pages.layout import paged_bytes
+from quorate.core.pages.layout import member_bytes
 from quorate.core.ports import Space
 from quorate.core.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.core.record import decode_record
@@ -96,7 +96,7 @@ def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
         return 0, 0  # Another replica probably has it.
     if record.cells:
         found = generation_of(record, now_ms)
-        return found.expiry_ms if found.lives else None, paged_bytes(record)
+        return found.expiry_ms if found.lives else None, member_bytes(record)
     siblings = live_siblings(record, now_ms)
     return siblings[-1].expiry_ms if siblings else None, 0
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import before_each
 from quorate.core.causality.version_vectors import descends, join
-from quorate.core.pages import layout, puts
+from quorate.core.pages import layout, mark_trees, puts
 from quorate.core.pages.layout import is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.selections import foreign_sums
-from quorate.core.record import Cell, Context, Record, VersionVector, decode_record, encode_record
+from quorate.core.record import Cell, Cells, Context, Record, VersionVector, decode_record, encode_record
 from quorate.core.store import PutRequest
 from quorate.node.storage.new_versions import Coordinated, FirstRound, Redo
 from quorate.node.storage.records import Previous
@@ -53,7 +53,8 @@ class PagedPuts:
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
         replaced = puts.replaced_by(record, context, last_write_wins)
-        if descends(replaced, record.clock) and not puts.sums_in(puts.trees_of(record)):
+        has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
+        if descends(replaced, record.clock) and not has_marks:
             return make(record)
         return self._replacing(self._pages(key), record, found[1], replaced, context, make)
 
@@ -72,19 +73,22 @@ class PagedPuts:
         if context is not None:
             members += puts.for_totals(pages, record, kept, context)
 
-        def made_by(actor: int) -> Coordinated:
-            sums = puts.removed_sums(pages, record, replaced, actor)
+        def made_by(actor: int) -> tuple[Coordinated, Cells]:
+            as_marks = puts.kept_as_marks(record, kept, actor, self._new_versions.level)
+            sums = puts.removed_sums(pages, record, replaced, actor, as_marks)
             marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
-            return make(puts.excerpt_of(record, members + sums + marked))
+            made = make(puts.excerpt_of(record, members + sums + marked))
+            return made, puts.marks_after(record, decode_record(made[1]), as_marks, replaced)
 
         # The put's own sums need no marks. It continues the actor in the marker, unless cells of that actor stay.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
-            made = made_by(marker)
+            made, marks = made_by(marker)
             if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
-                return self._stored(pages, made, kept)
-        return self._stored(pages, made_by(ACTOR_MAX), kept)
+                return self._stored(pages, made, kept, marks)
+        made, marks = made_by(ACTOR_MAX)
+        return self._stored(pages, made, kept, marks)
 
     def _second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
@@ -107,7 +111,7 @@ class PagedPuts:
         held = (None if found[0] is None else excerpt, found[1], found[2])
         outcome = versions.second_round(key, held, body, told, last_write_wins)
         if not isinstance(outcome, Redo):
-            return self._stored(pages, outcome, kept)
+            return self._stored(pages, outcome, kept, mark_trees.synced_trees(record, sent, record.cells))
         redo = outcome
         replaced = record.clock if redo.keeps is None else redo.keeps
         return self._replacing(
@@ -119,8 +123,8 @@ class PagedPuts:
         pages.selections = self._store.selections(key)
         return pages
 
-    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Cell]) -> Coordinated:
-        record = puts.whole(pages, decode_record(made[1]), kept)
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Cell], marks: Cells) -> Coordinated:
+        record = puts.whole(pages, decode_record(made[1]), kept, marks)
         self._store.commit(pages, record)
         return _with_record(made, record)
 

@@ -129,6 +129,11 @@ class NewVersions:
         self._hybrid_clock = hybrid_clock
         self._clock = clock
 
+    @property
+    def level(self) -> int:
+        """The feature level at which it writes."""
+        return self._view.level
+
     def coordinate(
         self, key: bytes, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
     ) -> Coordinated:

@@ -1,4 +1,4 @@
-"""A reset whose marks do not fit is refused in every form, and changes nothing."""
+"""Below feature level 3, a reset whose marks do not fit is refused in every form, and changes nothing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(CELLS_
 
 
 def test_a_hash_with_too_many_counters_of_another_node_is_removed_only_in_batches() -> None:
-    cluster = Cluster(3, "siblings")
+    cluster = Cluster(3, "siblings", level=2)
     first, second, _ = cluster.replicas
     halves = FIELDS[::2], FIELDS[1::2]
     for half in halves:

@@ -1,0 +1,154 @@
+"""Marks in trees against marks in the record: the same writes and merges must give the same replies and values."""
+
+from __future__ import annotations
+
+from functools import reduce
+from itertools import count
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.core.causality.actor import make_actor
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.causality.dotted_version_vectors import sync
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.missed_writes import replies_of
+from quorate.core.cells import EXPIRY, HASH, SORTED_SET, values
+from quorate.core.changes import ASSIGN, DELETE, Change
+from quorate.core.pages import layout
+from quorate.core.pages.excerpts import RecordWrite
+from quorate.core.pages.mark_trees import LARGE_TREES_KEPT_MS, TREES_MAX, trees_in
+from quorate.core.pages.members import PagedMembers
+from quorate.core.pages.merge import synced
+from quorate.core.pages.page_set import PageSet
+from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.sorted_sets import PagedSortedSet, SortedSet
+from quorate.core.store import got
+from quorate.core.sums import DELIVERY_MS, MARKS_KEPT_MS, marks_in
+from tests.property.test_pages import FANOUT, changes_of, prepared, rehearsed, replicas, whole_keys, written
+
+members = st.lists(st.integers(0, 7), min_size=1, max_size=6)
+increments = st.tuples(st.just("add"), replicas, members)
+merges = st.tuples(st.just("merge"), replicas, replicas)
+rounds = st.tuples(
+    st.lists(increments | merges, max_size=4),
+    st.one_of(
+        st.tuples(st.sampled_from(["remove", "assign", "empty"]), replicas, members),
+        st.tuples(st.just("reset"), replicas, whole_keys),
+        st.tuples(st.just("expire"), replicas, st.sampled_from([0, 1_000, 5_000])),
+        st.tuples(st.just("prepare"), replicas, replicas),
+    ),
+    st.sampled_from([0, 0, 2_000]),
+)
+SHARED = [("add", 0, range(8)), ("merge", 1, 0), ("add", 1, range(8)), ("merge", 0, 1), ("merge", 2, 1)]
+
+
+def shown(pages: PageSet, record: Record, now_ms: int) -> object:
+    found = got(record, 0, now_ms)
+    if found.collection is None:
+        return [one.value for one in found.siblings]
+    cells = found.collection.cells
+    if found.collection.is_paged:
+        paged = PagedMembers(pages, found.collection)
+        cells = tuple(paged.each())
+        assert values(cells) == [values(paged.named(name))[0] for name in sorted({cell.name for cell in cells})]
+        if cells[0].name[:1] == SORTED_SET:
+            assert PagedSortedSet(paged).by_rank(0, 99) == SortedSet(cells).ranked
+    return values(cells)
+
+
+class Copies:
+    """Three replicas in each form."""
+
+    def __init__(self) -> None:
+        self.pages, self.now_ms, self._ticks = PageSet(), 1_000_000, count()
+        self.plain, self.paged = [Record({}, [])] * 3, [Record({}, [])] * 3
+        self.earlier = None
+
+    def write(self, at: int, changes: tuple[Change, ...]) -> None:
+        rules, before = Rules(apart_since_ms=1), self.paged[at]
+        event = (make_actor(at + 1, 1), (self.now_ms << LOGICAL_BITS) + next(self._ticks), self.now_ms)
+        model, write = (
+            CellWrite(self.plain[at], *event, rules),
+            RecordWrite(self.pages, before, changes, event, rules, FANOUT),
+        )
+        assert repr(replies_of(write.cells, [changes])) == repr(replies_of(model, [changes]))
+        self.plain[at], self.paged[at] = model.result(), write.result()
+        if len(changes) > 8:
+            self.paged[at] = rehearsed(self.pages, before, changes, event, rules)[1]
+
+    def merge(self, at: int, other: int) -> None:
+        pages, left, right = self.pages, self.paged[at], self.paged[other]
+        merged = decode_record(encode_record(synced(pages, left, right, self.earlier)))
+        for pair in ((right, left), (merged, left), (right, merged)):
+            assert encode_record(synced(pages, *pair)) == encode_record(merged)
+        self.plain[at], self.paged[at] = sync(self.plain[at], self.plain[other]), merged
+
+    def do(self, kind: bytes, step: str, at: int, argument) -> None:
+        if step == "merge":
+            self.merge(at, argument)
+        elif step == "prepare":
+            self.earlier = prepared(self.pages, self.paged[at], self.paged[argument], self.earlier)
+        elif step == "expire":
+            self.write(at, (Change(ASSIGN, EXPIRY, argument and self.now_ms + argument),))
+        else:
+            self.write(at, argument if step == "reset" else changes_of(kind, step, argument, 3))
+        assert shown(self.pages, self.paged[at], self.now_ms) == shown(self.pages, self.plain[at], self.now_ms)
+
+
+@settings(max_examples=120)
+@given(st.lists(rounds, min_size=1, max_size=5), st.sampled_from([SORTED_SET, HASH]))
+def test_every_increment_counts_as_with_marks_in_the_record(history: list[tuple], kind: bytes):
+    copies = Copies()
+    for step in SHARED:
+        copies.do(kind, *step)
+    for steps, last, wait_ms in history:
+        copies.do(kind, *last)
+        copies.now_ms += wait_ms
+        for step in steps:
+            copies.do(kind, *step)
+    for at, other in ((0, 1), (2, 0), (1, 2)):
+        copies.do(kind, "merge", at, other)
+
+
+def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(8)) -> Record:
+    return written(pages, record, changes_of(HASH, "add", list(numbers), 5), 1, now_ms, Rules())
+
+
+def test_a_long_merge_that_goes_on_gets_the_checkpoints_of_a_later_lifetime():
+    copies = Copies()
+    for step in [*SHARED, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
+        copies.do(HASH, *step)
+    copies.now_ms += 2_000
+    copies.do(HASH, "add", 2, [1])
+    copies.now_ms -= 1_999
+    for step in [("prepare", 1, 2), ("expire", 1, 1_000), ("merge", 1, 2)]:
+        copies.do(HASH, *step)
+
+
+def test_trees_stay_while_a_replica_is_away_and_no_merge_brings_dropped_ones_back():
+    pages, late_ms = PageSet(), MARKS_KEPT_MS + 10
+    deleted = written(pages, counted(pages, Record({}, []), 1), DELETE, 2, 2, Rules())
+    assign = changes_of(HASH, "assign", [0], 1)
+    assert trees_in(written(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, Rules()).cells)
+    assert trees_in(written(pages, deleted, assign, 2, late_ms, Rules(apart_since_ms=1)).cells)
+    dropped = written(pages, deleted, assign, 2, late_ms, Rules())
+    assert not layout.is_paged(dropped)
+    assert synced(pages, deleted, dropped) is dropped
+
+
+def test_a_tree_of_resets_survives_a_put_that_covers_it_without_holding_it():
+    pages = PageSet()
+    before = counted(pages, Record({}, []), 1)
+    deleted = written(pages, before, DELETE, 2, 2, Rules())
+    copies = [deleted, Record(deleted.clock, deleted.siblings), counted(pages, before, 3, range(1))]
+    assert shown(pages, reduce(lambda left, right: synced(pages, left, right), copies), 4) == [(b"0", b"5")]
+
+
+def test_the_trees_of_a_key_are_bounded():
+    pages, record = PageSet(), Record({}, [])
+    for number in range(TREES_MAX + 2):
+        record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())
+    assert len(trees_in(record.cells)) == TREES_MAX and marks_in(record.cells)
+    assert len(trees_in(counted(pages, record, 2 * DELIVERY_MS).cells)) == TREES_MAX // 2

@@ -1,0 +1,155 @@
+"""Resets and lifetimes of many counters of another node take short steps, and every increment still counts once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core.cells import SORTED_SET, score_of
+from quorate.core.changes import ADD, Change
+from quorate.core.limits import PAGES_STAGED_MS
+from quorate.core.pages.mark_trees import trees_in
+from quorate.core.pages.merge import synced
+from quorate.core.record import decode_record
+from quorate.core.store import MembershipChange, PutRequest, PutResult
+from quorate.core.sums import marks_in
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.node.test_long_commands import Longest, pages_per_turn  # noqa: F401
+from tests.unit.node.test_paged_collections import client, cluster_of, pages_of
+
+SIZE = 600
+SHORT = 130
+"""Pages. The two trees of `SIZE` members have about 400."""
+RESETS = ["DEL", "SET text", "KV.DEL OP one", "KV.DEL CTX", "RENAME b:new", "ZREMRANGEBYRANK 0 -1", "PEXPIRE 500"]
+
+
+def count(cluster: MembershipCluster, node: int, numbers: range, amount: int) -> None:
+    """ZINCRBY, as if it were forwarded: `node` coordinates it."""
+    changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, score_of(amount)) for number in numbers])
+    request = PutRequest(b"b", b"k", changes=changes)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000)), PutResult)
+
+
+def leaderboard(size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int]:
+    """The cluster, the first replica, and the second, which has given each member 50 points."""
+    cluster = cluster_of("siblings", size, fanout=4, anti_entropy=True, **more)
+    first, second, *_ = cluster.preference_list(b"k")[0]
+    count(cluster, second, range(SIZE), 50)
+    cluster.world.run(1_000)
+    return cluster, first, second
+
+
+def part(cluster: MembershipCluster, node: int) -> None:
+    side = (node, cluster.preference_list(b"k")[1][0])
+    for one in side:
+        for other in set(cluster.nodes).difference(side):
+            cluster.cut(one, other)
+
+
+def agree(cluster: MembershipCluster) -> None:
+    cluster.heal()
+    cluster.run_until(
+        lambda: not any(cluster.hints().values()) and len({*cluster.bodies(b"k")} - {None}) == 1, "the replicas agree"
+    )
+
+
+def do(cluster: MembershipCluster, node: int, line: str) -> Any:
+    redis, (name, *words) = client(cluster, node), line.split()
+    context = [redis.call("KV.GET", "b:k")[0].decode()] if words == ["CTX"] else []
+    reply = redis.call(name, "b:k", *words, *context)
+    assert not isinstance(reply, Exception), reply
+    return reply
+
+
+@pytest.mark.parametrize("line", RESETS)
+def test_increments_on_the_other_side_of_a_partition_add_only_themselves(line: str):
+    cluster, first, second = leaderboard()
+    part(cluster, second)
+    do(cluster, first, line)
+    cluster.world.run(1_000)
+    count(cluster, second, range(100, 400), 3)
+    count(cluster, second, range(200, 201), -1)
+    agree(cluster)
+    assert len(marks_in(decode_record(cluster.bodies(b"k")[first - 1]).cells)) < 110
+    assert do(cluster, second, "ZINCRBY 4 m300") == b"7"
+    for node in cluster.nodes:
+        assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3", "ZRANGE 0 0")] == [300, 298, [b"m200"]]
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("line", [line for line in RESETS if line.split()[0] not in ("RENAME", "ZREMRANGEBYRANK")])
+def test_neither_the_write_nor_later_ones_touch_the_counters(line: str, pages_per_turn: Longest):  # noqa: F811
+    cluster, first, _ = leaderboard(3)
+    if line.endswith("CTX"):
+        line += " " + client(cluster, first).call("KV.GET", "b:k")[0].decode()
+    counts = pages_per_turn(cluster)
+    do(cluster, first, line)
+    cluster.world.run(1_000)
+    do(cluster, first, "DEL")
+    assert [do(cluster, first, one) for one in ("ZINCRBY 1 m7", "ZRANGE 0 -1", "EXPIRE 100")] == [b"1", [b"m7"], 1]
+    assert max(counts) < SHORT
+
+
+@pytest.mark.sources
+def test_the_merge_of_a_reset_reads_only_what_has_changed_since(pages_per_turn: Longest):  # noqa: F811
+    cluster, first, second = leaderboard()
+    part(cluster, second)
+    do(cluster, first, "DEL")
+    count(cluster, second, range(1), 3)
+    cluster.world.run(1_000)
+    records = [decode_record(cluster.bodies(b"k")[node - 1]) for node in (first, second)]
+    pages = cluster.nodes[second].pages(b"b", b"k")
+    counts = pages_per_turn(cluster)
+    assert synced(pages, *records).cells[-1].value.count == 1
+    cluster.world.at(0, lambda: None)
+    cluster.world.run(1)
+    assert 0 < max(counts) < 30
+
+
+def test_a_concurrent_persist_keeps_the_whole_scores():
+    cluster, first, second = leaderboard()
+    part(cluster, second)
+    do(cluster, first, "PEXPIRE 500")
+    cluster.world.run(1_000)
+    count(cluster, second, range(10), 3)
+    do(cluster, second, "EXPIRE 1000")
+    agree(cluster)
+    assert [do(cluster, first, one) for one in ("ZCARD", "ZSCORE m7")] == [SIZE, b"53"]
+
+
+def test_the_marks_move_with_their_record_and_outlast_the_removal_of_pages():
+    cluster, first, second = leaderboard()
+    do(cluster, first, "DEL")
+    heir = cluster.preference_list(b"k")[1][0]
+    cluster.begin(heir, MembershipChange("leave", f"n{first}"))
+    cluster.until_steady()
+    cluster.world.run(2 * PAGES_STAGED_MS)
+    assert trees_in(decode_record(cluster.bodies(b"k")[heir - 1]).cells)
+    assert set(pages_of(cluster, second)) >= set(pages_of(cluster, heir)) and len(pages_of(cluster, heir)) > SIZE // 8
+
+
+def test_the_scores_survive_both_conversions():
+    cluster, first, second = leaderboard()
+    part(cluster, second)
+    do(cluster, first, "DEL")
+    count(cluster, second, range(10), 3)
+    agree(cluster)
+    for conflicts, score in (("none", b"4"), ("siblings", b"5")):
+        cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, lambda result: None)
+        cluster.run_until(lambda: cluster.nodes[1].view.bucket(b"b").properties.conflicts == conflicts, conflicts)  # noqa: B023
+        cluster.until_steady()
+        assert (do(cluster, second, "ZINCRBY 1 m7"), do(cluster, first, "ZCOUNT 3 3")) == (score, 9)
+
+
+def test_another_region_continues_its_counters():
+    cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"), anti_entropy=True)
+    for number in range(20):
+        do(cluster, 2, f"ZINCRBY 50 m{number}")
+    cluster.world.run(1_000)
+    for near in (1, 3, 5):
+        for far in (2, 4, 6):
+            cluster.cut(near, far)
+    assert (do(cluster, 1, "DEL"), do(cluster, 2, "ZINCRBY 3 m7")) == (1, b"53")
+    agree(cluster)
+    assert do(cluster, 1, "ZRANGE 0 -1 WITHSCORES") == do(cluster, 2, "ZRANGE 0 -1 WITHSCORES") == [b"m7", b"3"]
