@@ -628,6 +628,34 @@ class Renewal(_Message, frozen=True, tag=60):
     ring_version: Count
 
 
+class TurnAsk(_Request, frozen=True, tag=220):
+    """Grant a turn on this key for `remaining_ms` (`core.turns`). From feature level 3."""
+
+    key: StorageKey
+    kind: Annotated[int, Meta(ge=0, le=2)]
+    since_ms: Count
+    """When the command began to wait, in Unix time."""
+    until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """The latest HLC time that the sender's write will have."""
+
+
+class TurnEnd(_Message, frozen=True, tag=221):
+    """End the turn that the `TurnAsk` with this `number` asked for. With the id 0, it is not answered."""
+
+    id: Count
+    number: Count
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """An HLC time after the sender's write."""
+
+
+class TurnReply(_Reply, frozen=True, tag=222):
+    """OK: the turn is granted, or has lasted. `NOT_READY`: it is granted, but there is no `digest`."""
+
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
+    """An HLC time after the writes of all earlier holders."""
+    digest: Hash = 0
+
+
 class Stopping(_Message, frozen=True, tag=62):
     """The sender is about to close its connections: send it no new requests. From feature level 3."""
 
@@ -887,6 +915,9 @@ Message = (
     | RegisterAccept
     | RegisterReply
     | Renewal
+    | TurnAsk
+    | TurnEnd
+    | TurnReply
     | Stopping
     | DroppedAsk
     | DroppedReply

@@ -56,6 +56,7 @@ from quorate.core.messages import (
     TreeRoots,
     TreeRootsReply,
     TreeSums,
+    TurnAsk,
     WatchKey,
 )
 from quorate.core.ports import Clock
@@ -89,6 +90,7 @@ class Arrivals:
             RegisterAsk: self._key,
             RegisterAccept: self._key,
             WatchKey: self._key,
+            TurnAsk: lambda message: self._keys([message.key]),
             CollectAsk: self._stamped_entries,
             Collect: self._entries,
             CollectReply: lambda message: self._time(message.latest_ms),

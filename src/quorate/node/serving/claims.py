@@ -2,7 +2,8 @@
 
 A move claims both its keys, copies the value, removes what it has read, and releases them. Other claims wait meanwhile.
 At the source, so do writes that hand a value to their client, such as GETSET and SPOP, and those that a copy
-would miss: APPEND, and EXPIRE of cells. All other writes go on.
+would miss: APPEND, and EXPIRE of cells. All other writes go on. A claim also takes the key's turn (`core.turns`), which
+holds back other coordinators, and changes of a string's lifetime.
 
 Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
 
@@ -29,13 +30,17 @@ from quorate.core.pages.selections import foreign_sums
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
+from quorate.core.turns import MOVE, TURNS_LEVEL
 from quorate.node.peers.steps import Wait, together
+from quorate.node.serving.turns import Turn
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 HOLD_MS: Final = 1_000
 """How long a claim makes others wait. Its node may have died."""
+TURN_MS: Final = 500
+"""The same for its turn. Other nodes wait for that within the time limit of one request."""
 KEPT_MS: Final = 60_000
 """How long a claim lasts if no request waits for it."""
 CLAIMS_MAX: Final = 10_000
@@ -59,8 +64,8 @@ def is_claim(request: object) -> bool:
 def needs_one_coordinator(request: PutRequest) -> bool:
     """True if all nodes send `request` to the first usable replica, even if it is slow.
 
-    Nodes disagree on which replica is slow, and two coordinators could grant a claim twice, pop a member twice, or each
-    append to the same string.
+    Nodes disagree on which replica is slow. Two coordinators would wait for each other's turns, and below feature level
+    3 they could grant a claim twice or pop a member twice.
     """
     changes = request.changes
     if not changes:
@@ -77,10 +82,11 @@ def may_wait(request: PutRequest) -> bool:
 
 
 class _Claim:
-    def __init__(self, token: object, is_source: bool, since_ms: float) -> None:
+    def __init__(self, token: object, is_source: bool, since_ms: float, turn: Turn) -> None:
         self.token = token
         self.is_source = is_source
         self.since_ms = since_ms
+        self.turn = turn
 
 
 class Claims:
@@ -132,8 +138,9 @@ class Claims:
         is_held = claim is not None and is_claim(request) and claim.token == change.value
         if change.action == RELEASE:
             if is_held:
-                del self._claims[key]
-            reply(_YES if is_held else _NO)
+                self._claims.pop(key).turn.end(timeout_ms, lambda lasted: reply(_YES if lasted else _NO))
+            else:
+                reply(_NO)
             return True
         if self._hands_over and may_wait(request) and not _is_repeat(request) and self._is_always_writable(key):
             reply(_WAIT)
@@ -142,7 +149,7 @@ class Claims:
             if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + HOLD_MS:
                 reply(_WAIT)
                 return True
-            del self._claims[key]
+            self._drop(key)
         if not is_claim(request):
             return False
         self._grant(key, request, w, timeout_ms, reply)
@@ -153,20 +160,39 @@ class Claims:
         now_ms = coordinator.ports.clock.monotonic_ms()
         oldest = next(iter(self._claims), None)
         if oldest is not None and oldest != key and self._claims[oldest].since_ms + KEPT_MS < now_ms:
-            del self._claims[oldest]
+            self._drop(oldest)
         if len(self._claims) >= CLAIMS_MAX:
             reply(_BUSY)
             return
         if change.action == CLAIM_SOURCE and (refusal := self._cannot_be_removed(key)):
             reply(refusal)
             return
-        self._claims.setdefault(key, _Claim(change.value, change.action == CLAIM_SOURCE, now_ms))
-        if change.action == CLAIM_SOURCE and key in coordinator.queues.waiting:
-            # A write that came earlier may take the value, so the move must read after it.
-            behind = PutRequest(request.bucket, request.key, changes=(change,))
-            coordinator.queues.do(key, behind, w, timeout_ms, reply)
+        self._drop(key)  # An earlier attempt of the same move.
+        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, Turn(coordinator, key, MOVE, TURN_MS))
+        self._claims[key] = claim
+
+        def on_turn() -> None:
+            if self._claims.get(key) is not claim:
+                reply(_BUSY)
+            elif refusal := claim.turn.refusal:
+                self._drop(key)
+                reply(refusal)
+            elif claim.is_source and key in coordinator.queues.waiting:
+                # A write that came earlier may take the value, so the move must read after it.
+                behind = PutRequest(request.bucket, request.key, changes=(change,))
+                left_ms = max(1, int(now_ms + timeout_ms - coordinator.ports.clock.monotonic_ms()))
+                coordinator.queues.do(key, behind, w, left_ms, reply)
+            else:
+                reply(_YES)
+
+        if coordinator.view.level >= TURNS_LEVEL and self._is_always_writable(key):
+            claim.turn.take(timeout_ms, on_turn)
         else:
-            reply(_YES)
+            on_turn()
+
+    def _drop(self, key: bytes) -> None:
+        if key in self._claims:
+            self._claims.pop(key).turn.release()
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
         """A reset is refused if its marks do not fit (`core.sums`). A move must learn that before it copies."""

@@ -59,6 +59,7 @@ from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.rehearsals import select
+from quorate.node.serving.turns import Turns
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
 from quorate.node.serving.write_holds import WriteHolds
 from quorate.node.storage.new_versions import FirstRound
@@ -182,6 +183,7 @@ class Coordinator:
         peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
         self._get_batches, self._put_batches = GetBatches(self), PutBatches(self)
         peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
+        self.turns = Turns(self)
         self.claims = Claims(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)

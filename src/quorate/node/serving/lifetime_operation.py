@@ -5,7 +5,7 @@ version is made, what a client puts between the read and the write stands afterw
 two arrives first.
 
 Any node does this itself: it needs no actor, so there is no reason to hand it to a replica. One that is none keeps no
-copy either.
+copy either. It holds a turn meanwhile (`core.turns`), so a move of the key copies the new lifetime, or is over.
 
 Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
 replica applies to what it holds, which a replica that lags applies to another value.
@@ -26,9 +26,11 @@ from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.record import decode_record, encode_record
 from quorate.core.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
+from quorate.core.turns import LIFETIME, TURNS_LEVEL
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.put_operation import PutOperation
 from quorate.node.serving.put_plan import plan_record
+from quorate.node.serving.turns import OVERTAKEN, Turn
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -42,7 +44,7 @@ TOO_LATE: Final = "the ring changed while the lifetime was being changed, and no
 class LifetimeOperation:
     """A change in flight. The read and the write in it are requests of their own, with what is left of the time."""
 
-    __slots__ = ("_cells_done", "_coordinator", "_ends_ms", "_reply", "_request", "_result")
+    __slots__ = ("_cells_done", "_coordinator", "_ends_ms", "_on_result", "_request", "_result", "_turn")
 
     def __init__(
         self, coordinator: Coordinator, request: LifetimeRequest, timeout_ms: int, reply: LifetimeReply
@@ -50,7 +52,8 @@ class LifetimeOperation:
         self._coordinator = coordinator
         self._request = request
         self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
-        self._reply = reply
+        self._on_result = reply
+        self._turn: Turn | None = None
         self._cells_done = False
 
     def start(self) -> None:
@@ -58,11 +61,31 @@ class LifetimeOperation:
         bucket = coordinator.view.bucket(request.bucket)
         partition, placement = coordinator.place(bucket, request.bucket, request.key)
         key = storage_key(partition, request.bucket, request.key)
+        self._release()
         if coordinator.view.is_retired(key):
             coordinator.change_lifetime(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
+        if coordinator.view.level < TURNS_LEVEL or not coordinator.view.is_near(placement.replicas[0]):
+            self._read(key)  # A turn from another region would take much of the time limit.
+            return
+        self._turn = Turn(coordinator, key, LIFETIME)
+        self._turn.take(self._left_ms(), lambda: self._read(key))
+
+    def _read(self, key: bytes) -> None:
+        coordinator, turn = self._coordinator, self._turn
+        if turn is not None and turn.refusal is not None:
+            self._reply(coordinator.load.put_failed(turn.refusal))
+            return
+        bucket = coordinator.view.bucket_of(key)
+        if bucket.serialised or coordinator.view.is_retired(key):  # Since it began to wait.
+            self._release()
+            coordinator.change_lifetime(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
+            return
+        placement = bucket.placement_of(key)
         # A node without a replica only knows what it keeps for others.
         r = bucket.properties.r_before_write + (not placement.coordinates)
+        if turn is not None and turn.agreed_digest(r) != NO_PREVIOUS:
+            r = 1
         get = GetOperation(coordinator, bucket, placement, key, r, self._left_ms())
         get.start(lambda result: self._on_read(get, bucket, placement, result))
 
@@ -107,6 +130,7 @@ class LifetimeOperation:
     def _change_cells(self) -> None:
         """A key with cells gets its lifetime in one event. Quorate 0.1 leaves out the string beside a counter."""
         request = self._request
+        self._release()  # The key's coordinator orders this write and moves.
         change = Change(ASSIGN, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
         def on_changed(result: PutResult | Failure) -> None:
@@ -163,7 +187,18 @@ class LifetimeOperation:
             operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _on_written(self, result: PutResult | Failure) -> None:
-        self._reply(result if isinstance(result, Failure) else self._result)
+        if isinstance(result, Failure) or self._turn is None:
+            self._reply(result if isinstance(result, Failure) else self._result)
+        else:
+            self._turn.end(self._left_ms(), lambda lasted: self._reply(self._result if lasted else OVERTAKEN))
+
+    def _reply(self, result: LifetimeResult | Failure) -> None:
+        self._release()
+        self._on_result(result)
+
+    def _release(self) -> None:
+        if self._turn is not None:
+            self._turn.release()
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))

@@ -55,6 +55,7 @@ class Epochs:
         self._former_floor = 0
         self._ready: Callable[[], None] = _nothing
         raw = load(engine, EPOCH_KEY)
+        self.is_first_start = raw is None
         if raw is None:
             self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
         else:

@@ -100,12 +100,12 @@ def test_what_is_added_during_a_rename_stays_and_the_rest_is_moved(addition: str
     collected = 0
     for number in range(20):
         collector.send("RENAME", "b:k", "b:new")
-        for index, client in enumerate(adding):
+        for index, client in enumerate(3 * adding):
             client.call(*addition.format(f"{number}-{index}").split())
         assert collector.receive() == b"OK"
         collected += int(float(collector.call(*read.split())))
     assert collector.call("RENAME", "b:k", "b:new") == b"OK"
-    assert collected + int(float(collector.call(*read.split()))) == 61
+    assert collected + int(float(collector.call(*read.split()))) == 181
     assert collector.call("EXISTS", "b:k") == 0
     assert_equal_copies(cluster)
 
@@ -181,5 +181,5 @@ def test_a_large_value_has_as_much_time_as_in_a_set() -> None:
     cluster.delay_ms = {2: 600, 3: 600}
     assert client.call("SET", "b:k", value) == b"OK"
     cluster.world.run(2_000)
-    cluster.delay_ms = {2: 300, 3: 300}  # It takes two round trips.
+    cluster.delay_ms = {2: 250, 3: 250}  # Its two round trips take longer than the default limit.
     assert client.call("GETSET", "b:k", value) == value.encode()

@@ -1,0 +1,148 @@
+"""Turns: short leases on a key of an always-writable bucket, which each replica grants. From feature level 3.
+
+Nodes choose a key's coordinator by their own view of the replicas, so there are two whenever a replica leaves, returns
+or seems slow. A command that builds on the old value therefore takes a turn from a majority of the replicas before it
+reads, and ends it when a majority has its write (`node.serving.turns`). Two majorities overlap, so the next holder
+reads that write.
+
+A grant expires, because its holder may have died. The holder may also be paused, and write later. Two rules cover that:
+
+- Its write must have an HLC time before `Grant.until`, and later holders write after that time. So under
+  last-write-wins, the late write loses to theirs.
+- Its write is acknowledged only if the turn has lasted.
+
+Of requests that were refused, the oldest is next. Otherwise a busy coordinator would keep the key for good.
+
+Grants are kept in memory. A node that has restarted grants nothing for `HOLD_MS`.
+
+Rejected: handing all keys over when a node returns (a paused node does not know that it was away); repeating a write
+that turns out to be concurrent (the other may be acknowledged, and lose by its time).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.cells import SORTED_SET
+from quorate.core.changes import EXCHANGE, PATCH, REMOVE, Change, keeps_lifetime
+
+TURNS_LEVEL: Final = 3
+
+WRITE: Final = 0
+"""For a command that `takes_turn`."""
+MOVE: Final = 1
+"""For a claim of RENAME or SMOVE (`node.serving.claims`)."""
+LIFETIME: Final = 2
+"""For a change of a string's lifetime. It merges with all other writes, but a move would miss it."""
+_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, LIFETIME), (MOVE,))
+
+HOLD_MS: Final = 200
+"""The shortest time for which a grant keeps others out."""
+NEXT_MS: Final = 60
+"""How long a refused request keeps its place."""
+KEPT_MS: Final = 60_000
+"""How long a grant lasts that nothing takes over."""
+GRANTS_MAX: Final = 100_000
+
+
+def takes_turn(changes: tuple[Change, ...]) -> bool:
+    """True if these changes edit the old value, take it or a part of it, or compare with a score."""
+    first = changes[0]
+    if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_lifetime(changes):
+        return True
+    return bool(first.conditions) and first.name[:1] == SORTED_SET
+
+
+class Grant:
+    """One request for a turn, at one replica."""
+
+    def __init__(self, member: int, number: int, key: bytes, kind: int, since_ms: int, until: int) -> None:
+        """`since_ms`: when its command began to wait, in Unix time. `until`: an HLC time."""
+        self.member = member
+        self.number = number
+        self.key = key
+        self.kind = kind
+        self.since_ms = since_ms
+        self.until = until
+        self.is_granted = False
+        self.ends_ms = 0.0
+
+
+class TurnTable:
+    """The turns that one replica has granted, and the requests that are next."""
+
+    def __init__(self) -> None:
+        self._all: dict[tuple[int, int], Grant] = {}
+        """By member and number, the oldest first."""
+        self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
+        """The same, by key and kind."""
+        self._refused: dict[tuple[bytes, int, int], Grant] = {}
+        """The last refused request of each key, kind and member."""
+        self.expired_until = 0
+        """No holder whose grant was taken over writes with a later HLC time."""
+
+    def grants(self, asked: Grant, hold_ms: float, now_ms: float) -> bool:
+        """Grant the turn for `hold_ms`, or note that `asked` waits."""
+        self._forget_oldest(now_ms)
+        place = (asked.key, asked.kind, asked.member)
+        if place in self._refused:
+            self._remove(self._refused[place])
+        name = (asked.member, asked.number)
+        if name in self._all or len(self._all) >= GRANTS_MAX:
+            return name in self._all and self._all[name].is_granted
+        rivals = self._rivals(asked)
+        asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
+        if asked.is_granted:
+            for one in rivals:
+                if one.ends_ms <= now_ms:
+                    self._take_over(one)
+        else:
+            self._refused[place] = asked
+        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS)
+        self._all[name] = asked
+        self._by_key.setdefault((asked.key, asked.kind), {})[name] = asked
+        return asked.is_granted
+
+    def end(self, member: int, number: int) -> bool:
+        """Returns whether the turn was granted, and has not been taken over."""
+        grant = self._all.get((member, number))
+        if grant is None:
+            return False
+        self._remove(grant)
+        return grant.is_granted
+
+    def _rivals(self, asked: Grant) -> list[Grant]:
+        """A coordinator puts its own writes and moves in order. It does not know of changes of lifetimes."""
+        found: list[Grant] = []
+        for kind in _RIVALS[asked.kind]:
+            if others := self._by_key.get((asked.key, kind)):
+                is_ordered = LIFETIME not in (kind, asked.kind)
+                found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
+        moves = self._by_key.get((asked.key, MOVE)) if asked.kind == WRITE else None
+        if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
+            return [one for one in found if one.is_granted]  # The others wait for the move, and it for this write.
+        return found
+
+    def _forget_oldest(self, now_ms: float) -> None:
+        for _ in range(2):
+            oldest = next(iter(self._all.values()), None)
+            if oldest is None or now_ms < oldest.ends_ms + KEPT_MS:
+                return
+            self._take_over(oldest)
+
+    def _take_over(self, grant: Grant) -> None:
+        if grant.is_granted:
+            self.expired_until = max(self.expired_until, grant.until)
+        self._remove(grant)
+
+    def _remove(self, grant: Grant) -> None:
+        name, others = (grant.member, grant.number), self._by_key[grant.key, grant.kind]
+        del self._all[name], others[name]
+        if not others:
+            del self._by_key[grant.key, grant.kind]
+        if not grant.is_granted:
+            del self._refused[grant.key, grant.kind, grant.member]
+
+
+def _precedes(one: Grant, other: Grant) -> bool:
+    return one.is_granted or (one.since_ms, one.member, one.kind) < (other.since_ms, other.member, other.kind)
