@@ -14,6 +14,7 @@ replica applies to what it holds, which a replica that lags applies to another v
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -55,6 +56,7 @@ class LifetimeOperation:
         self._on_result = reply
         self._turn: Turn | None = None
         self._cells_done = False
+        self._result = LifetimeResult([])
 
     def start(self) -> None:
         coordinator, request = self._coordinator, self._request
@@ -95,6 +97,9 @@ class LifetimeOperation:
         coordinator = self._coordinator
         if isinstance(result, Failure):
             self._reply(result)
+            return
+        if self._cells_done and not result.found:  # The new lifetime may have ended already.
+            self._reply(self._result)
             return
         if not result.found:
             self._reply(LifetimeResult([]))
@@ -140,6 +145,7 @@ class LifetimeOperation:
             elif result.outcomes == (None,):  # The key is gone by now.
                 self._reply(LifetimeResult([]))
             elif self._result.siblings and self._coordinator.view.metadata.level == 1:
+                self._on_result = partial(_after_first_write, self._on_result)
                 self.start()
             else:
                 self._reply(self._result)
@@ -202,6 +208,11 @@ class LifetimeOperation:
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+
+
+def _after_first_write(reply: LifetimeReply, result: LifetimeResult | Failure) -> None:
+    """The counter has its new lifetime, so a failure cannot mean "not done"."""
+    reply(replace(result, kind="unknown") if isinstance(result, Failure) else result)
 
 
 def _written(operation: PutOperation, written: bool) -> None:

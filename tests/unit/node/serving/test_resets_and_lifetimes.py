@@ -9,6 +9,7 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.store import LifetimeRequest
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -181,6 +182,31 @@ def test_a_string_that_feature_level_1_stored_without_expiry_stays_permanent(con
     MembershipCluster.call(cluster, cluster.nodes[node].raise_feature_level)
     assert cluster.call(node, f"wait 1000; {edit}; TTL b:k") == -1
     assert cluster.call(node, "SET b:k 1; TTL b:k") == 10
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("trouble", ["expiry", "failure"])
+def test_at_feature_level_1_a_counters_new_lifetime_is_never_reported_as_not_done(trouble: str) -> None:
+    """The change takes two writes there, and the trouble comes between them."""
+    cluster = Cluster(level=1)
+    cluster.call(cluster.first, "SET b:k 1; INCR b:k")
+    node, replies = cluster.nodes[cluster.first], []
+    put = node.coordinator.put
+
+    def put_and_disturb(request: Any, reply: Any) -> None:
+        def disturb(result: Any) -> None:
+            if trouble == "failure":
+                for other in set(cluster.nodes) - {cluster.first}:
+                    cluster.kill(other)
+            cluster.world.at(200, lambda: reply(result))
+
+        put(request, disturb)
+
+    node.coordinator.put = put_and_disturb
+    expiry_ms = cluster.ports[cluster.first].wall_ms() + (100 if trouble == "expiry" else 60_000)
+    node.change_lifetime(LifetimeRequest(b"b", b"k", expiry_ms), replies.append)
+    cluster.world.run(2_000)
+    assert replies[0].siblings if trouble == "expiry" else replies[0].kind == "unknown"
 
 
 @pytest.mark.parametrize(("other", "shown"), [("text", [b"text", b"8"]), ("5", [b"5", b"8"]), ("7", [b"8"])])
