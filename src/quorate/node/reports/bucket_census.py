@@ -2,7 +2,7 @@
 
 Every member in reach counts the partitions of which it is the first replica in reach, and the node that was asked adds
 the figures. A member merges its partitions in the order of their stored buckets, so a page costs one seek for each
-partition, and one for each partition of each bucket on it.
+of them, and one for each partition of each bucket on it.
 
 In a large bucket, a member decodes only the first records to find the share of live keys, and counts only the first
 partitions. It assumes that its other partitions with records of the bucket hold as many.
@@ -35,7 +35,8 @@ from quorate.core.record import decode_record
 from quorate.core.store import Failure
 from quorate.node.peers.steps import Wait, answers, pause, run, together
 from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage.bucket_ranges import first_bucket
+from quorate.node.storage.bucket_ranges import bucket_prefix, first_bucket
+from quorate.node.view import Placement
 
 DECODED_MAX: Final = 4_000
 """Records of one bucket that a member decodes."""
@@ -43,7 +44,9 @@ COUNTED_MAX: Final = 20_000
 COUNTED_BYTES_MAX: Final = 64 * MIB
 """After so many records or bytes of one bucket, a member begins no further partition."""
 CHUNK_RECORDS: Final = 256
-SEEKS_PER_TURN: Final = 32
+"""The work of one turn of the event loop."""
+SEEK_RECORDS: Final = 8
+"""What a seek counts for."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
@@ -71,9 +74,11 @@ class _Tally:
                 self.live += 1
                 self.live_bytes += size_bytes + in_pages
 
-    @property
-    def suffices(self) -> bool:
-        return self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
+    def skips(self) -> bool:
+        """True if enough is counted. The next partition is then estimated."""
+        suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
+        self.skipped += suffices
+        return suffices
 
     def estimate(self) -> tuple[int, int]:
         """(keys, bytes)"""
@@ -124,7 +129,7 @@ class BucketCensus:
         self._rings = coordinator.rings
         self._commits = coordinator.storage.commits
         self._running = 0
-        self._seeks = 0
+        self._work = 0
         self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
@@ -202,49 +207,71 @@ class BucketCensus:
             end = prefix_end(start)
         self._commits.flush()
         heads: list[tuple[bytes, int]] = []
+        views = self._view.listed(ask.bucket)
         for partition in range(self._view.ring.partitions):
-            await self._seek(heads, partition, start, end)
+            if any(self._counts(view.placements[partition], ask) for view in views):
+                await self._seek(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
         lifetimes: list[tuple[int, int]] = []
+        listed = 0
         while heads:
             position, tally = heads[0][0], _Tally()
             stored = position[1:]
             placements = self._view.bucket(stored).placements if table.is_live(stored) else []
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
-                keepers = placements[partition].keepers if placements else ()
-                if next((member for member in keepers if member in ask.members), 0) == self._ports.number:
-                    await self._count_range(partition.to_bytes(2, "big") + position, tally)
-                await self._seek(heads, partition, prefix_end(position), end)
+                if placements and self._counts(placements[partition], ask) and not tally.skips():
+                    await self._count_range(heads, partition, position, end, tally)
+                else:
+                    await self._seek(heads, partition, prefix_end(position), end)
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 lifetimes.append(tally.lifetimes())
-            if heads and (len(sizes) >= ask.limit or clock.monotonic_ms() >= ends_ms):
+                # For each tiny bucket here, the other members probably find as many. The page must hold them all.
+                listed += max(1, len(ask.members) // tally.partitions)
+            if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, lifetimes)
         return CensusReply(ask.id, Status.OK, sizes, b"", lifetimes)
+
+    def _counts(self, placement: Placement, ask: CensusAsk) -> bool:
+        return next((member for member in placement.keepers if member in ask.members), 0) == self._ports.number
 
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Add the partition's next bucket to `heads`."""
         begin = partition.to_bytes(2, "big")
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
-        self._seeks += 1
-        if self._seeks % SEEKS_PER_TURN == 0:
+        await self._spend(SEEK_RECORDS)
+
+    async def _spend(self, records: int) -> None:
+        self._work += records
+        if self._work >= CHUNK_RECORDS:
+            self._work = 0
             await pause(self._ports, 0)
 
-    async def _count_range(self, prefix: bytes, tally: _Tally) -> None:
-        if tally.suffices:
-            tally.skipped += 1
-            return
+    async def _count_range(
+        self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _Tally
+    ) -> None:
+        """Count one bucket of a partition. The same scan finds the next one for `heads`."""
         tally.partitions += 1
-        start = prefix
-        while start := self._count_chunk(start, prefix_end(prefix), tally):
-            await pause(self._ports, 0)
+        begin = partition.to_bytes(2, "big")
+        start = prefix = begin + position
+        while start.startswith(prefix):
+            records, size_bytes = tally.records, tally.size_bytes
+            start = self._count_chunk(prefix, start, begin + end, tally)
+            in_bytes = (tally.size_bytes - size_bytes) * CHUNK_RECORDS // SCAN_CHUNK_BYTES
+            await self._spend(SEEK_RECORDS + max(tally.records - records, in_bytes))
+        if following := bucket_prefix(start):
+            heapq.heappush(heads, (following[2:], partition))
+        elif start:
+            await self._seek(heads, partition, start[2:], end)
 
-    def _count_chunk(self, start: bytes, end: bytes, tally: _Tally) -> bytes:
-        """Where to continue; empty at the end."""
+    def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally) -> bytes:
+        """Where to continue, within `prefix` or after it; empty: there are no more records."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
         for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+            if not key.startswith(prefix):
+                return key
             tally.add(key, stored, now_ms)
             if tally.records % CHUNK_RECORDS == 0 or tally.size_bytes >= bytes_max:
                 return key + b"\0"

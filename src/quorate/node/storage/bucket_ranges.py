@@ -9,12 +9,17 @@ from quorate.core.keyspace import prefix_end
 from quorate.core.ports import Engine, Space
 
 
+def bucket_prefix(key: bytes) -> bytes:
+    """The partition, length and stored bucket with which a storage key begins; empty if it is malformed."""
+    return key[: 3 + key[2]] if len(key) > 3 and 0 < key[2] <= len(key) - 3 else b""
+
+
 def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
-    """The common prefix (partition, length and stored bucket) of the first range of records from `start` on; empty if
-    there is none before `end`. Raises `StorageError`."""
+    """The `bucket_prefix` of the first record from `start` on; empty if there is none before `end`. Raises
+    `StorageError`."""
     for key, _ in engine.scan(Space.DATA, start, end):
-        if len(key) > 3 and 0 < key[2] <= len(key) - 3:
-            return key[: 3 + key[2]]
+        if prefix := bucket_prefix(key):
+            return prefix
     return b""
 
 
