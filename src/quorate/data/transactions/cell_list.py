@@ -43,8 +43,9 @@ class CellList:
         self._tuple: Cells | None = value_cells(record.cells)
         self.cells = list(self._tuple)
         self._bytes = _size_of(self.cells)
-        self._replaced: list[tuple[bytes, list[Cell]]] = []
-        """What each edit has replaced, for `rewind`."""
+        self._names: list[bytes] = []
+        self._replaced: list[Cells] = []
+        """What each edit has replaced, for `rewind`. Not pairs: freeing one for each command would take long."""
 
     @property
     def edits(self) -> int:
@@ -62,11 +63,12 @@ class CellList:
 
     def take_edits(self, excerpt: Record, names: Set[bytes]) -> None:
         for name in sorted(names):
-            self._replaced.append((name, self._replace(name, list(cells_of(excerpt.cells, name)))))
+            self._replaced.append(self._replace(name, cells_of(excerpt.cells, name)))
+            self._names.append(name)
 
     def rewind(self, edits: int) -> None:
         while len(self._replaced) > edits:
-            self._replace(*self._replaced.pop())
+            self._replace(self._names.pop(), self._replaced.pop())
 
     def as_tuple(self) -> Cells:
         if self._tuple is None:
@@ -79,9 +81,10 @@ class CellList:
     def _span(self, name: bytes) -> slice:
         return slice(bisect_left(self.cells, name, key=_name), bisect_right(self.cells, name, key=_name))
 
-    def _replace(self, name: bytes, cells: list[Cell]) -> list[Cell]:
+    def _replace(self, name: bytes, cells: Cells) -> Cells:
         span = self._span(name)
-        before, self.cells[span] = self.cells[span], cells
+        before = tuple(self.cells[span])
+        self.cells[span] = list(cells)
         self._bytes += _size_of(cells) - _size_of(before)
         self._tuple = None
         return before

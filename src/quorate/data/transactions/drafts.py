@@ -25,9 +25,6 @@ from quorate.data.transactions.cell_list import CellList
 
 _READ_PER_STEP: Final = 2_048
 
-Trail = tuple[list[Change], "Trail"] | None
-"""The latest changes, and those before them. It grows without being copied."""
-
 
 class Draft(NamedTuple):
     """Immutable, so a savepoint only has to keep the previous one."""
@@ -37,8 +34,9 @@ class Draft(NamedTuple):
     written: bool = False
     replaced: bool = False
     """Nothing is left of what was read: neither the value nor its lifetime."""
-    changes: Trail = None
-    """The changes of cells since then."""
+    changes: list[Change] | None = None
+    changed: int = 0
+    """The first `changed` of the `changes` were made to cells since then. Later drafts share the list, and append."""
     expiry_ms: int = BUCKET
     """The expiry that a command has set."""
     cell_list: CellList | None = None
@@ -57,7 +55,7 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
     if not request.changes:
         expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
         return Draft(record, written=True, replaced=True, expiry_ms=expiry_ms)
-    edits = []
+    edits: list[Change] = []
     for change in request.changes:
         if change.action in (CLEAR, EXCHANGE):
             draft = Draft(record, replaced=True)
@@ -66,7 +64,9 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
             draft = draft._replace(expiry_ms=change.value)
         else:
             edits.append(change)
-    return draft._replace(record=record, written=True, changes=(edits, draft.changes))
+    changes = draft.changes or []
+    changes[draft.changed :] = edits  # What follows was undone.
+    return draft._replace(record=record, written=True, changes=changes, changed=len(changes))
 
 
 def put_of(
@@ -79,10 +79,10 @@ def put_of(
     after = got(draft.whole(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
-    expiry_ms, done = draft.expiry_ms, _recorded(draft)
+    expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
     if len(done) > CHANGES_PER_TURN_MAX:
         yield
-        if _are_plain(done):  # Their members need not be looked up again.
+        if (yield from _are_plain(done)):  # Their members need not be looked up again.
             return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiring(expiry_ms)))
         yield
     if not draft.replaced:
@@ -127,26 +127,29 @@ def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
     return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.cells)
 
 
-def _are_plain(changes: list[Change]) -> bool:
+def _are_plain(changes: list[Change]) -> Divided[bool]:
     """True if they fit into one put, each is of another member, and none depends on the value that it meets."""
-    names = {change.name for change in changes if change.action in (ASSIGN, REMOVE) and not change.conditions}
-    return len(names) == len(changes) <= CELLS_MAX
-
-
-def _recorded(draft: Draft) -> list[Change]:
-    """The latest first."""
-    changes: list[Change] = []
-    trail = draft.changes
-    while trail is not None:
-        changes += reversed(trail[0])
-        trail = trail[1]
-    return changes
+    names: set[bytes] = set()
+    for begin in range(0, len(changes), _READ_PER_STEP):
+        part = changes[begin : begin + _READ_PER_STEP]
+        names.update([change.name for change in part if change.action in (ASSIGN, REMOVE) and not change.conditions])
+        if not len(names) == begin + len(part) <= CELLS_MAX:
+            return False
+        yield
+    return True
 
 
 def _edits(changes: list[Change], expiry_ms: int, before: Members, after: Members) -> Divided[list[Change] | None]:
-    """What the recorded `changes` come to. None: they do not fit into one put, so the value is written whole."""
-    additions = [change for change in reversed(changes) if change.name == COUNTER]
-    names = {change.name for change in changes} - {COUNTER}
+    """What the recorded `changes`, the latest first, come to. None: they do not fit into one put, so the value is
+    written whole."""
+    additions, names = list[Change](), set[bytes]()
+    for begin in range(0, len(changes), _READ_PER_STEP):
+        if begin:
+            yield
+        some = changes[begin : begin + _READ_PER_STEP]
+        additions += [change for change in some if change.name == COUNTER]
+        names.update([change.name for change in some if change.name != COUNTER])
+    additions.reverse()
     if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_TURN_MAX:
         return None
     if not after:
