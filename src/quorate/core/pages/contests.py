@@ -9,11 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+import msgspec
+
 from quorate.core.causality.cells import before_each
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.core.pages import tree
 from quorate.core.pages.layout import can_be_paged, cells_in, paged_in
-from quorate.core.pages.page_set import PageSet
+from quorate.core.pages.page_set import PageSet, Rows
 from quorate.core.pages.puts import sums_in, trees_of
 from quorate.core.quorum.second_round import Told
 from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Record
@@ -21,6 +23,7 @@ from quorate.core.steps import Divided
 from quorate.core.sums import marks_for
 
 _BYTES_PER_STEP: Final = 1 << 18
+_decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int, bytes | None]]]).decode
 
 
 @dataclass(frozen=True)
@@ -40,6 +43,15 @@ def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Tol
     return Contest(key, merged, keeps_cells, found[0]) if trees and (keeps_cells or sums_in(trees)) else found
 
 
+def _may_have_sums(rows: Rows) -> bool:
+    """This decodes a whole leaf as one array, which is much faster than making its cells."""
+    try:
+        _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
+    except msgspec.DecodeError:
+        return True
+    return False
+
+
 def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
     """What `told` makes of the record with all its cells. Raises `PagesMissing`."""
     merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
@@ -50,13 +62,12 @@ def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
-            cells = [cell for row in rows for cell in cells_in(row)]
             if contest.keeps_cells:
-                clock = before_each(cells, clock)
-            elif len(marks) < wanted:
-                marks += marks_for(cells)
-            else:
+                clock = before_each([cell for row in rows for cell in cells_in(row)], clock)
+            elif len(marks) >= wanted:
                 break
+            elif _may_have_sums(rows):
+                marks += marks_for([cell for row in rows for cell in cells_in(row)])
             leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
             if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
                 leaves = size_bytes = 0
