@@ -477,7 +477,7 @@ class Coordinator:
                 # The conversion may have passed this key already.
                 body = encode_record(settled(decode_record(body), "siblings", self.ports.clock.wall_ms()))
         except (CallerError, Overloaded, StorageError) as error:
-            self._on_put_not_made(error, request, reply, timeout_ms)
+            self._on_put_not_made(error, request, reply, timeout_ms, None if first is None else (key, first, w))
             return
         put = BatchedPut(bucket, placement, plan, key, body, result, timeout_ms, strict, reply)
         put.previous_digest = previous_digest
@@ -506,8 +506,14 @@ class Coordinator:
         return first[0] if first and first[0] != self.ports.number else 0
 
     def _on_put_not_made(
-        self, error: CallerError | Overloaded | StorageError, request: PutRequest, reply: PutReply, timeout_ms: int
+        self,
+        error: CallerError | Overloaded | StorageError,
+        request: PutRequest,
+        reply: PutReply,
+        timeout_ms: int,
+        second: tuple[bytes, FirstRound, int] | None,
     ) -> None:
+        """`second`: for a second round, the storage key, the first round and w."""
         if not isinstance(error, LongSelection):
             reply(self.load.put_failed(_nothing_done(error)))
             return
@@ -515,7 +521,12 @@ class Coordinator:
         ends_ms = clock.monotonic_ms() + timeout_ms
 
         def again(failure: Failure | None) -> None:
-            self._put_caught_up(request, reply, failure or max(1, int(ends_ms - clock.monotonic_ms())))
+            left_ms = max(1, int(ends_ms - clock.monotonic_ms()))
+            if second is None or failure is not None:
+                self._put_caught_up(request, reply, failure or left_ms)
+            else:
+                key, (body, told), w = second
+                self.begin_second_round(key, body, told, w, left_ms, request.strict, reply)
 
         select(self, error, ends_ms, again)
 

@@ -101,7 +101,6 @@ class PagedPuts:
             outcome = versions.second_round(key, found, body, told, last_write_wins)
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
         pages, fanout = self._pages(key), layout.fanout_of(here if is_paged(here) else sent)
-        pages.selections = None
         record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
         kept = puts.staying(pages, record, before_each(puts.stand_ins(sent, spared, {}), seen))
