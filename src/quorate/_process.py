@@ -19,6 +19,13 @@ def settle_garbage_collector() -> None:
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
+def collect_young_objects() -> None:
+    """Python starts a collection when objects grow in number. A full cache of pages frees as many rows as it gains, so
+    all of them would wait for one long collection. After their first, the collector ignores rows."""
+    if gc.isenabled():
+        gc.collect(int(gc.get_count()[1] >= gc.get_threshold()[1]))
+
+
 def settle_allocator() -> None:
     """Have the C library reuse memory for buffers of up to `_REUSED_BYTES`.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -10,6 +11,7 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from quorate._process import collect_young_objects
 from quorate.core.buckets import Conflicts
 from quorate.core.cells import HASH
 from quorate.core.changes import ASSIGN, Change, adopts
@@ -288,3 +290,33 @@ def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_t
     marks = marks_in(decode_record(cluster.bodies(b"k")[0]).cells)
     assert [(mark.name, mark.amount) for mark in marks] == [(HASH + b"last", 5)]
     assert redis.call("GET", "b:k") == b"value"
+
+
+@pytest.mark.sources
+def test_a_second_round_finds_the_members_that_stay_in_steps(pages_per_turn: Longest):
+    cluster = cluster_of("siblings", fanout=4)
+    redis, coordinator = client(cluster, 1), cluster.nodes[1].coordinator
+    assert isinstance(coordinated(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
+    cluster.world.run(50)
+    key, sent = cluster.nodes[1].pages(b"b", b"k").key, cluster.bodies(b"k")[0]
+    redis.call("HSET", "b:k", *fields(range(1_200)))
+    told = cluster.get(1, b"k").context
+    redis.call("HSET", "b:k", "later", "v")
+    cluster.world.run(50)
+    counts = pages_per_turn(cluster)
+    done = cluster.call(lambda reply: coordinator.begin_second_round(key, sent, told, 2, 2_000, False, reply))
+    assert isinstance(done, PutResult) and max(counts) < 150  # The tree has 400 pages.
+    assert redis.call("HKEYS", "b:k") == [b"later"]
+
+
+def test_the_rows_of_a_busy_page_cache_are_collected_a_few_at_a_time():
+    store, threshold = cluster_of("siblings").nodes[1].storage.pages, gc.get_threshold()
+    store.on_rows_cached = collect_young_objects
+    gc.set_threshold(1 << 30)
+    try:
+        pages = [[(b"%d" % page, b"", row, 0, 0) for row in range(32)] for page in range(2_000)]
+        for number, rows in enumerate(pages):
+            store.remember(b"%d" % number, b"page", rows)
+        assert not gc.is_tracked(pages[0][0])
+    finally:
+        gc.set_threshold(*threshold)

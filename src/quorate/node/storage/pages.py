@@ -42,6 +42,7 @@ log: Final = logging.getLogger(__name__)
 
 _CACHED_PAGE_BYTES: Final = 300
 """What Python takes for an entry beside the page."""
+_YOUNG_ROWS_MAX: Final = 8_192
 _URGENT: Final = 1 << 62
 """As `PageStore.written`: the collector should check the key's pages soon."""
 _WAITS_MAX: Final = 4
@@ -93,6 +94,9 @@ class PageStore:
         self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
         """Id → a page of any key, encoded and perhaps decoded. It need not be stored here."""
         self._cached_bytes = 0
+        self._young_rows = 0
+        self.on_rows_cached: Callable[[], None] = _ignore
+        """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
         self.guards: dict[bytes, Guard] = {}
         self.written: dict[bytes, int] = {}
         """Storage key → bytes of pages that were written since the last collection."""
@@ -168,6 +172,10 @@ class PageStore:
         self._cache[page] = (encoded, rows)
         while self._cached_bytes > PAGE_CACHE_BYTES:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
+        self._young_rows += len(rows or ())
+        if self._young_rows > _YOUNG_ROWS_MAX:
+            self._young_rows = 0
+            self.on_rows_cached()
 
     def keeps(self, key: bytes, root: bytes) -> bool:
         """True if this tree is stored. Then it stays for `PAGES_KEPT_MS` at least."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate._process import collect_young_objects
 from quorate.node.node import Node
 
 
@@ -12,6 +13,10 @@ class WatchedNode(Node):
 
     on_peers_changed: Callable[[], None] = staticmethod(lambda: None)
     on_refused: Callable[[str], None] = staticmethod(lambda reason: None)
+
+    def start(self, ready: Callable[[], None]) -> None:
+        self.storage.pages.on_rows_cached = collect_young_objects
+        super().start(ready)
 
     def on_introduced(self, member: int) -> None:
         super().on_introduced(member)
