@@ -27,14 +27,19 @@ class LeftOut:
         self.keys = 0
         self.reasons: dict[bytes, str] = {}
 
-    def skips(self, source: bytes, target: bytes) -> bool:
-        """Call once for each record of bucket `source` that would go to `target`."""
+    def reason(self, source: bytes, target: bytes) -> str:
+        """Why bucket `source` does not go to `target`; empty if it does."""
         name = target.hex()
         if name in self._read_only:
-            reason = "it is read-only"
-        elif self._live and source == target and self._live.get(name, self._live[""]) != self._table.entry(source).live:
-            reason = "it was deleted or replaced after the backup"
-        else:
+            return "it is read-only"
+        if self._live and source == target and self._live.get(name, self._live[""]) != self._table.entry(source).live:
+            return "it was deleted or replaced after the backup"
+        return ""
+
+    def skips(self, source: bytes, target: bytes) -> bool:
+        """Call once for each record of bucket `source` that would go to `target`."""
+        reason = self.reason(source, target)
+        if not reason:
             return False
         self.keys += 1
         if len(self.reasons) < NAMES_SHOWN_MAX:

@@ -31,6 +31,7 @@ from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.merged_buckets import LeftOut
+from quorate.cli.recovery.partial_restore import PartialRestore
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
@@ -69,6 +70,9 @@ RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
 @click.option("--replace", is_flag=True, help="Replace the keys of the cluster, or of the bucket, in one step.")
 @click.option("--incomplete", is_flag=True, help="Load what is there, even if acknowledged writes may be missing.")
 @click.option(
+    "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could be half-applied."
+)
+@click.option(
     "--hold-writes/--no-hold-writes",
     default=None,
     help="Refuse clients' writes during a merge.  [default: only in conflicts=none buckets]",
@@ -85,11 +89,7 @@ def restore_command(
     merge: bool,
     replace: bool,
     incomplete: bool,
-    hold_writes: bool | None,
-    users: bool | None,
-    node: str,
-    password: str | None,
-    as_json: bool,
+    **how: Any,
 ) -> None:
     """Load a backup from SRC into a running cluster of any size, with its bucket properties and users.
 
@@ -100,10 +100,29 @@ def restore_command(
     deleted, unless that was longer ago than `grace`. To see old values, load them under another name with --as. The
     cluster keeps its defaults, and the bucket properties that you have set. With --replace, clients use the present
     keys until the backup is loaded, and then see only the backup's. `quorate bucket rollback` undoes that.
+
+    The command is refused if it could load part of a transaction: with --incomplete, with --merge into a bucket that
+    has keys, or with only some of the buckets that shared transactions.
     """
     source, target = _buckets(bucket, new_name, merge and replace)
     backup = chosen_backup(folder, backup_id)
     _check(backup, incomplete)
+    _restore(backup, source, target, merge, replace, **how)
+
+
+def _restore(
+    backup: Backup,
+    source: bytes,
+    target: bytes,
+    merge: bool,
+    replace: bool,
+    accept_partial_transactions: bool,
+    hold_writes: bool | None,
+    users: bool | None,
+    node: str,
+    password: str | None,
+    as_json: bool,
+) -> None:
     began = time.monotonic()
     members = _members(backup, node, password)
     begin = partial(_begin, backup, members, password)
@@ -113,15 +132,20 @@ def restore_command(
             stack.enter_context(writes_held(members, password, [target]))
             empty = begin(target)  # A client may have written before the hold.
         _check_empty(empty or merge or replace, target)
+        state = _state(backup, target, node, password) if merge else {}
+        left_out = LeftOut(backup.newest.cluster(), state, resumes=bool(hold_writes))
+        whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
+        whole.check_backup()
+        if merge:
+            whole.check_merge(begin, holds_writes=hold_writes is not False)
         with ClusterLink(node, password) as link:
             new = filter(begin, sorted(backup.buckets))
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
         if merge and hold_writes is None and (held := buckets_to_hold(backup, target, node, password)):
             stack.enter_context(writes_held(members, password, held))
+            whole.check_merge(begin, holds_writes=True)  # A client may have written before the hold.
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
-        state = _state(backup, target, node, password) if merge else {}
-        left_out = LeftOut(backup.newest.cluster(), state, resumes=bool(hold_writes))
         loader = (_replace if replace else _load)(backup, source, target, node, password, left_out)
     if not replace:
         renew_streams(loader.tables, node, password)
@@ -186,6 +210,8 @@ def _load(
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
             advice = "To continue, run the same command with --merge --hold-writes"
+            if backup.traces:
+                advice = "To start again, run the same command with --replace"
             progress = f"{loader.outcomes['restored']} keys were restored. {advice}"
             click.echo("nothing was replaced" if staged else progress, err=True)
             raise

@@ -102,6 +102,8 @@ class Backup(msgspec.Struct):
     """Node → what cannot be read of its part. None until the records were read (`verification`)."""
     records: int = 0
     buckets: set[bytes] = set()
+    traces: dict[bytes, int] = {}
+    """Of the `conflicts=none` buckets that have any (`core.transaction_traces`)."""
 
     @property
     def readable(self) -> dict[str, Part]:

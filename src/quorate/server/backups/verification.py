@@ -15,6 +15,7 @@ from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record import decode_record
+from quorate.core.registers import trace_in
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 
@@ -30,7 +31,7 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
             backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
     if not backup.readable:
         return
-    reached = -1
+    reached, table = -1, backup.newest.cluster().read_table()
     with closing(BackupReader(backup)) as reader:
         for key, body in reader.records():
             partition, bucket, _ = split_storage_key(key)
@@ -41,6 +42,8 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
             backup.records += 1
             if len(backup.buckets) < BUCKETS_LISTED_MAX:
                 backup.buckets.add(bucket)
+            if trace_in(body) & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
+                backup.traces[bucket] = backup.traces.get(bucket, 0) | trace_in(body)
             if partition != reached:
                 reached = partition
                 on_partition(partition)
