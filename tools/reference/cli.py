@@ -72,7 +72,8 @@ def _section(command: click.Command, context: click.Context) -> Iterator[str]:
     own = [option for option in command.params if (option.name, getattr(option, "help", "")) not in shown]
     if name in _TAKE_SETTINGS:
         yield "Most [settings](configuration.md) have an option. The other options are:"
-        own = [option for option in own if option.name not in {*NodeConfiguration.__struct_fields__} - {"new_cluster"}]
+        settings = {*NodeConfiguration.__struct_fields__} - {"new_cluster", "accept_partial_transactions"}
+        own = [option for option in own if option.name not in settings]
     yield _options(own, context)
     if isinstance(command, click.Group):
         yield from _subcommands(command, context)

@@ -42,6 +42,7 @@ from quorate.api.resp.server import RespServer
 from quorate.core.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
 from quorate.core.limits import CLIENT_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX
 from quorate.core.ports import Clock, Engine
+from quorate.core.ring.losses import listed
 from quorate.core.ring.metadata import of_value, read_ring
 from quorate.core.ring.ring import Member
 from quorate.core.wire.handshake import Identity as PeerIdentity
@@ -373,6 +374,7 @@ class NodeProcess:
             transfer_percent=self._configuration.transfer_percent,
             grace_ms=self._standing.cluster.grace_s * 1000,
             record_cache_bytes=self._cache_bytes.records,
+            accept_partial_transactions=self._configuration.accept_partial_transactions,
         )
         node = WatchedNode(
             Ports(self._standing.identity.number, engine, transport, clock, scheduler, rng, options),
@@ -497,6 +499,9 @@ class NodeProcess:
 
     def _on_departed(self, node: Node) -> None:
         """The node is no member any more, and has handed over what it had."""
+        if node.storage.withheld.buckets:
+            self._stop_withholding(sorted(node.storage.withheld.buckets))
+            return
         identity, ring = self._standing.identity, node.ring()
         left = any(gone.id == identity.node_id for gone in ring.departed)
         reason = f"has left cluster {ring.cluster_id}" if left else "was never joined: its plan was taken back"
@@ -509,6 +514,17 @@ class NodeProcess:
         way_on = "To use this machine again, join a new node with an empty data directory"
         log.info("this node %s (ring version %d) and stops for good. %s", reason, ring.version, way_on)
         self._events.emit("retired", reason=reason)
+        self._stopping.set()
+
+    def _stop_withholding(self, buckets: list[bytes]) -> None:
+        """The directory is not retired, so that the operator can still have the rest handed over."""
+        log.warning(
+            "this node was given up, and stops. It has handed over all its data except %s, where that could apply part"
+            " of a transaction. Those keys stay in %s. To hand them over regardless, start the node with"
+            " --accept-partial-transactions. Otherwise erase the directory",
+            *(listed(buckets), self._directory.path),
+        )
+        self._events.emit("withheld", buckets=[bucket.decode(errors="backslashreplace") for bucket in buckets])
         self._stopping.set()
 
     def _on_refused(self, node: Node, reason: str) -> None:

@@ -30,7 +30,8 @@ def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: P
     file = tmp_path / "quorate.toml"
     file.write_text(re.sub(r"^#(?=\w)", "", configuration.sample(), flags=re.MULTILINE))
     assert load_configuration(file, {}) == NodeConfiguration(weight=1)
-    assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - {"new_cluster"}
+    only_flags = {"new_cluster", "accept_partial_transactions"}
+    assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - only_flags
 
 
 def test_the_configurations_shown_are_accepted(tmp_path: Path) -> None:

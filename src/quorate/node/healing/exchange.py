@@ -222,6 +222,8 @@ class Exchange:
 
     def _shared(self, n: int) -> list[int]:
         """Partitions whose buckets with this `n` both nodes hold."""
+        if self._storage.withheld.may_hold_any():
+            return []  # Buckets share their trees. The sweep hands over the others when this node has left.
         return [
             partition
             for partition, placement in enumerate(self._view.placements_of(n))

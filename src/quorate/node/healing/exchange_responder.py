@@ -195,7 +195,7 @@ class ExchangeResponder:
         """Why this node takes no part in an exchange at all; or OK."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING
-        return Status.FENCED if self._fence.broken else Status.OK
+        return Status.FENCED if self._fence.broken or self._storage.withheld.may_hold_any() else Status.OK
 
     def _is_replica(self, n: int, partition: int) -> bool:
         placements = self._view.placements_of(n)

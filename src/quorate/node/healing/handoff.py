@@ -25,6 +25,7 @@ from quorate.core.hints import Hint, record_of, split_hint_key, unpack_hint
 from quorate.core.keyspace import is_storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.core.messages import FarWrite, Message, Status, Write
+from quorate.core.registers import trace_in
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -201,6 +202,10 @@ class Handoff:
         if self._view.discards(split_hint_key(stored_key)[1]):
             self._on_outcome(home, delivery, stored_key, stored, gone=True)
             return
+        if self._withholds(split_hint_key(stored_key)[1], hint) and not self._view.is_member:
+            self._storage.withheld.note(split_hint_key(stored_key)[1])
+            self._merge_here(home, delivery, stored_key, stored, hint)  # It stays with the records.
+            return
         targets = self._targets(home, stored_key, delivery.redirected)
         if not targets:
             self._on_outcome(home, delivery, stored_key, stored, gone=False)
@@ -220,6 +225,12 @@ class Handoff:
         gather = GatherOperation(self._peers, timeout_ms, done)
         gather.send({member: self._message(gather.id, member, stored_key, hint, timeout_ms) for member in others})
 
+    def _withholds(self, key: bytes, hint: Hint) -> bool:
+        """The hint may have the only trace of a transaction on this node."""
+        if self._storage.withheld.given_up and (trace := trace_in(hint.body)):
+            self._storage.registers.traced.note(key, trace)
+        return self._storage.withheld.holds(key)
+
     def _usable(self, stored_key: bytes, stored: bytes) -> Hint:
         """A hint that a home can take. Raises `DamagedRecord`: it would cost the connection with the home, and all
         others would stay here."""
@@ -235,13 +246,13 @@ class Handoff:
         self._on_outcome(home, delivery, stored_key, stored, gone=True)
 
     def _merge_here(self, home: int, delivery: _Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
-        """This node is one of the key's replicas now: what it kept for another is its own."""
+        """This node is one of the key's replicas now, or withholds the key: what it kept for another is its own."""
 
         def committed(argument: object, durable: bool) -> None:
-            if durable:
+            if durable and self._view.is_member:
                 self._delivered(home, delivery, stored_key, stored)
             else:
-                self._on_outcome(home, delivery, stored_key, stored, gone=False)
+                self._on_outcome(home, delivery, stored_key, stored, gone=durable)
 
         key = split_hint_key(stored_key)[1]
         # By the bucket as it is now: as it was when the hint was written, it may drop siblings.
@@ -265,7 +276,7 @@ class Handoff:
         """
         key = split_hint_key(stored_key)[1]
         placement = self._view.placement_of(key)
-        if int.from_bytes(key[:2], "big") in self._filling.held_back:
+        if int.from_bytes(key[:2], "big") in self._filling.held_back or self._storage.withheld.holds(key):
             return []
         if self._view.is_member and self._view.bucket_of(key).converting:
             return []  # `node.ring.conversion` sends it to all replicas.

@@ -9,7 +9,7 @@ It does four things with each record that it comes by.
   bucket kept siblings, and would be back if it did so again. After such a change that begins immediately.
 - If this node is no replica of the key any more, since the ring has changed or the bucket's n was lowered, it forgets
   the record once all who are hold the same or newer. Until then nothing of that key is collected. After a change of the
-  ring, or of a bucket's n, that begins immediately.
+  ring, or of a bucket's n, that begins immediately. A node that was given up keeps some (`node.storage.withheld`).
 
 A pass reads chunks that are bounded in records and bytes, as background work is admitted. The pauses between them
 shrink as the store grows, so that a pass takes at most half of its interval. It begins at a random partition, so that
@@ -99,6 +99,10 @@ class Sweep:
         self._full: list[Batch] = []
         self._strays: list[Entry] = []
         self._clearing = False
+        self._only_withheld: set[int] = set()
+        """Partitions in which a node that was given up has nothing more to hand over."""
+        self._unfinished: set[int] = set()
+        """Partitions in which the present walk has found something to hand over."""
         self._one_kept = self._keeping_one()
         self._stopped = False
         self.passes = 0
@@ -255,8 +259,7 @@ class Sweep:
         try:
             bucket, placement = self._placed(key)
             if not placement.stores:
-                if self._drops(key):
-                    self._strays.append((key, digest))
+                self._note_stray(key, digest)
             elif bucket.serialised and pending_in(body) is not None:
                 self._storage.registers.note_pending(key, body)
             elif placement.keepers[0] == self._ports.number and self._view.ring.transition is None:
@@ -267,6 +270,14 @@ class Sweep:
             # Whole by its checksum, so it was stored like this: reported, left as it is, and passed over.
             self._ports.count("records_unreadable")
             log.error("a stored record is whole and cannot be read (key %r)", key)
+
+    def _note_stray(self, key: bytes, digest: int) -> None:
+        if self._storage.withheld.holds(key):
+            self._storage.withheld.note(key)
+            return
+        self._unfinished.add(key[0] << 8 | key[1])
+        if self._drops(key):
+            self._strays.append((key, digest))
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
         """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""
@@ -281,7 +292,8 @@ class Sweep:
         if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._filling.held_back:
             return False
         try:
-            return not self._placed(key)[1].stores and not self._storage.lone_spans.holds(key)
+            stays = self._storage.lone_spans.holds(key) or self._storage.withheld.holds(key)
+            return not self._placed(key)[1].stores and not stays
         except IndexError:
             return False
 
@@ -331,7 +343,7 @@ class Sweep:
         left = self.kept_no_more()
         if left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
-        while left and self._view.ring.transition is None and not self._stopped:
+        while (left or self._expects_withheld()) and self._view.ring.transition is None and not self._stopped:
             read = 0
             for partition in left:
                 if self._fence.broken or self._view.ring.transition is not None:
@@ -340,7 +352,7 @@ class Sweep:
                 if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in homes):
                     continue
                 try:
-                    read += await self._walk(partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big"))
+                    read += await self._clear_partition(partition)
                 except StorageError as error:
                     log.error("partition %d could not be cleared out: %s", partition, error)
             # If a replica keeps refusing, reading large partitions again and again must not take a whole core.
@@ -348,14 +360,28 @@ class Sweep:
             await pause(self._ports, max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS)))
             left = self.kept_no_more()
 
+    async def _clear_partition(self, partition: int) -> int:
+        """Returns the number of its records. Raises `StorageError`."""
+        withholds = self._storage.withheld.given_up and not self._view.is_member
+        self._unfinished.discard(partition)
+        read = await self._walk(partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big"))
+        if withholds and partition not in self._unfinished:
+            self._only_withheld.add(partition)
+        return read
+
+    def _expects_withheld(self) -> bool:
+        """Withheld hints become records (`handoff`)."""
+        return self._storage.withheld.given_up and bool(self._storage.hints.by_home)
+
     def _are_enough(self, count: int, homes: tuple[int, ...]) -> bool:
         """May this node forget what so many of its `homes` have? Usually all have to. A node that has left the cluster
         does not wait for a minority that is away: a majority makes a write, and repairs the others."""
         return count == len(homes) or (not self._view.is_member and count > len(homes) // 2)
 
     def kept_no_more(self) -> list[int]:
-        """Partitions that hold something that this node does not keep."""
-        return [partition for partition in range(self._view.ring.partitions) if self._strays_of(partition)]
+        """Partitions that hold something that this node does not keep, and does not withhold."""
+        partitions = range(self._view.ring.partitions)
+        return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
     def _strays_of(self, partition: int) -> list[Placement]:
         """The placements by which this node is no replica of the partition, and holds something of it all the same."""

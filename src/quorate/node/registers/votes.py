@@ -87,6 +87,7 @@ class RegisterVotes:
         self._damaged: dict[int, bool] | None = None
         """Partitions with damaged records, if nothing else was forgotten."""
         self._promises = storage.registers.promises
+        self._withheld = storage.withheld
         storage.registers.abstains = self.abstains
         storage.registers.on_damaged = self._on_damaged
         rings.on_forgotten.append(self.forget)
@@ -137,6 +138,8 @@ class RegisterVotes:
     def abstains(self, key: bytes) -> bool:
         """May this node have forgotten what it has promised about the register `key`, or accepted?"""
         if (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted:
+            return True
+        if self._withheld.given_up and self._withheld.holds(key):
             return True
         partitions = self._filling.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1

@@ -7,7 +7,7 @@ when nothing is left to do. Hints it keeps for as long as nobody takes them. If 
 left, its records are with its successors anyway, so if one of these stays away it ends after `STALLED_MS` without
 progress. If it was removed without its doing, and finds out when it comes back, or left with its whole region, it may
 hold what nobody else has, and waits until all of it is taken. Its peers let it connect until it ends
-(`core.ring.transition.Departed.owes_since_ms`).
+(`core.ring.transition.Departed.owes_since_ms`). It does not wait for what it withholds (`node.storage.withheld`).
 """
 
 from __future__ import annotations

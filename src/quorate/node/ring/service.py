@@ -195,6 +195,7 @@ class RingService:
                 self._rings.tell(number)  # It is in no ring that is announced to members.
         self._storage.trees.buckets_changed()
         self._storage.registers.traced.on_ring()
+        self._storage.withheld.on_ring()
         self._follow_members()
         for number in view.other_numbers:
             if number not in before:

@@ -23,6 +23,7 @@ from quorate.node.storage.records import CommitCallback, RecordStore
 from quorate.node.storage.register_store import RegisterStore
 from quorate.node.storage.stamps import StampStore
 from quorate.node.storage.trees import Trees
+from quorate.node.storage.withheld import Withheld
 from quorate.node.view import BucketView, ClusterView
 
 
@@ -44,6 +45,7 @@ class Storage:
         "registers",
         "stamps",
         "trees",
+        "withheld",
     )
 
     def __init__(
@@ -92,6 +94,7 @@ class Storage:
             recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view)
+        self.withheld = Withheld(ports, view, self.registers.traced)
         limit = options.hints_bytes_max
         self.hints = HintStore(
             pages=self.pages, engine=engine, commits=self.commits, clock=clock, bytes_max=limit, count=ports.count

@@ -39,6 +39,14 @@ class TracedBuckets:
         is_dropped = self._view.bucket_generations.is_dropped
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 
+    def may_have(self, bucket: bytes) -> bool:
+        """May this stored bucket have had transactions, if it has `conflicts=none`?"""
+        noted = bucket in self._buckets or bucket_generation_of(bucket) < self._all_before
+        return (noted or self._view.level == TRACES_LEVEL - 1) and not self._view.bucket_generations.is_dropped(bucket)
+
+    def may_have_any(self) -> bool:
+        return bool(self.traces().buckets or self._all_before) or self._view.level == TRACES_LEVEL - 1
+
     def note(self, key: bytes, trace: int) -> None:
         """A record with this trace is stored under `key`."""
         bucket = key[3 : 3 + key[2]]

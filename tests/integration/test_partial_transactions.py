@@ -1,0 +1,90 @@
+"""Neither a restore nor a returning node applies part of a transaction, unless the operator accepts that."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.conftest import Cluster, MakeCluster, NodeProcess
+from tests.settled import eventually
+
+pytestmark = pytest.mark.integration
+
+ACCEPT = "--accept-partial-transactions"
+
+
+def client(cluster: Cluster) -> redis.Redis:
+    return redis.Redis.from_url(f"redis://{cluster.address()}")
+
+
+def run(cluster: Cluster, *arguments: object) -> bytes:
+    done = cluster.cli(*map(str, arguments))
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout
+
+
+def refusal(cluster: Cluster, *arguments: object) -> str:
+    done = cluster.cli(*map(str, arguments))
+    assert done.returncode == 1 and ACCEPT.encode() in done.stderr, done.stderr.decode()
+    return done.stderr.decode()
+
+
+def stock(cluster: Cluster) -> None:
+    """`bank` has had a transaction, `left` and `right` have shared one, and `locks` has had none."""
+    for name in ("bank", "left", "right", "locks"):
+        run(cluster, "bucket", "set", name, "conflicts=none")
+    with client(cluster) as db:
+        db.mset({"bank:x": 70, "bank:y": 130})
+        db.mset({"left:x": 1, "right:x": 1})
+        db.set("locks:a", 1)
+
+
+def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster, folder = make_cluster(3), tmp_path / "backups"
+    stock(cluster)
+    run(cluster, "backup", folder)
+    cluster.close()
+    other = make_cluster(1)
+    assert "'right'" in refusal(other, "restore", folder, "--bucket", "left")
+    assert "--no-hold-writes" in refusal(other, "restore", folder, "--merge", "--no-hold-writes")
+    with client(other) as db:
+        assert json.loads(db.execute_command("KV.BUCKETS")) == {}
+        run(other, "restore", folder, "--bucket", "bank")
+        db.set("bank:x", 100)
+        assert "'bank'" in refusal(other, "restore", folder, "--merge")
+        assert db.get("locks:a") is None
+        for _ in range(2):
+            run(other, "restore", folder, "--merge", "--bucket", "locks")
+        run(other, "restore", folder, "--merge", "--bucket", "bank", "--as", "copy")
+        run(other, "restore", folder, "--merge", ACCEPT)
+        assert db.mget("bank:x", "bank:y", "copy:x", "left:x", "right:x") == [b"100", b"130", b"70", b"1", b"1"]
+
+        for node in ("n1", "n2"):
+            shutil.rmtree(next(folder.glob(f"*/{node}")))
+        assert "may lack" in refusal(other, "restore", folder, "--replace", "--incomplete")
+        assert db.get("bank:x") == b"100"
+        run(other, "restore", folder, "--replace", "--incomplete", ACCEPT)
+
+
+@pytest.mark.slow
+def test_a_node_that_was_given_up_keeps_its_transactions_until_it_is_told(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(4)
+    stock(cluster)
+    with client(cluster) as db:
+        db.mset({f"bank:{number}": number for number in range(20)})
+    cluster.node(4).kill()
+    eventually("n4 is given up", lambda: cluster.cli("leave", "n4", "--stopped", "--yes").returncode == 0)
+    node, path = cluster.node(4), cluster.plan.data_path(cluster.members[3])
+    node.start()
+    assert "bank" in node.wait_for("withheld")["buckets"]
+    assert node.wait_until_gone() == 0 and ACCEPT in node.log()
+    told = NodeProcess([*cluster.plan.start_command(cluster.members[3]), ACCEPT], path.with_suffix(".told"))
+    try:
+        told.start()
+        told.wait_for("retired")
+    finally:
+        told.close()
