@@ -547,8 +547,7 @@ class Node:
             messages.ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        hand_over = self.coordinator.claims.hand_over
-        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions, hand_over)
+        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)

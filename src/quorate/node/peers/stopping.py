@@ -2,13 +2,11 @@
 
 In an always-writable bucket, a forwarded write without a reply has an unknown outcome and cannot be repeated. So the
 node first has its peers turn to other replicas. A peer's answer to the probe that follows comes after its last forward.
-
-Appends and pops end before that. If the next coordinator began its own meanwhile, both would build on the same value.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 from quorate.core.messages import Probe, Stopping
@@ -21,7 +19,7 @@ from quorate.node.view import ClusterView
 
 STOPPING_LEVEL: Final = 3
 PATIENCE_MS: Final = 500
-"""For each step: the appends and pops, the peers' answers, and the requests in flight."""
+"""For each step: the peers' answers, and the requests in flight."""
 LOOK_INTERVAL_MS: Final = 2
 AVOIDED_MS: Final = 5_000
 """A peer that is still connected after this time has not stopped."""
@@ -30,17 +28,7 @@ AVOIDED_MS: Final = 5_000
 class OrderlyStop:
     """Both sides, for one node."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: ClusterView,
-        peers: Peers,
-        load: Load,
-        introductions: Introductions,
-        hand_over: Callable[[int], Awaitable[object]],
-    ) -> None:
-        """`hand_over(timeout_ms)` ends the writes that need a single coordinator."""
-        self._hand_over = hand_over
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, load: Load, introductions: Introductions) -> None:
         self._introductions = introductions
         self._ports = ports
         self._view = view
@@ -55,7 +43,6 @@ class OrderlyStop:
     async def _announce(self) -> None:
         if self._view.level < STOPPING_LEVEL:
             return
-        await self._hand_over(PATIENCE_MS)
         peers, clock = self._peers, self._ports.clock
         told = [
             member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())

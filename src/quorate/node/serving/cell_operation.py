@@ -8,6 +8,9 @@ reads the other replicas first. Increments of a key that it keeps writing skip t
 and DEL at the first replica: replicas that know more report it when they store the write, and a second round completes
 it (`core.causality.missed_writes`).
 
+A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
+can be reached, it goes on without one. Only an edit that last-write-wins could drop is refused then.
+
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
 """
@@ -17,12 +20,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from quorate.core.buckets import majority
 from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
+from quorate.core.changes import ADD, DELETE, EXCHANGE, PATCH, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -35,12 +39,15 @@ from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, written_context
+from quorate.core.turns import TURNS_LEVEL, WRITE, takes_turn
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
+from quorate.node.serving.turns import OVERTAKEN, Turn
+from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
 
@@ -49,6 +56,7 @@ if TYPE_CHECKING:
 
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+_NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
@@ -72,6 +80,7 @@ class CellOperation:
         "_rehearsals",
         "_requests",
         "_settled",
+        "_turn",
         "_usual_coordinator",
     )
 
@@ -101,6 +110,7 @@ class CellOperation:
         self._usual_coordinator = 0
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._rehearsals = 0
+        self._turn: Turn | None = None
         self._lasting = -1
         """The digest of a record that W nodes hold."""
 
@@ -127,7 +137,11 @@ class CellOperation:
         plan = coordinator.plan(bucket, placement, self._w(), strict)
         if not isinstance(plan, PutPlan):
             self._fail(plan)
-            return
+        elif not self._awaits_turn():
+            self._apply(bucket, placement, plan, strict)
+
+    def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> None:
+        coordinator, key = self._coordinator, self._key
         has_read = self._settled or self._read_failure is not None
         is_first = placement.replicas[0] == coordinator.ports.number
         self._usual_coordinator = 0 if is_first else coordinator.cell_coordinator(placement)
@@ -160,6 +174,40 @@ class CellOperation:
                 self._answer(PutResult(written_context(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _awaits_turn(self) -> bool:
+        """True if the turn is taken first, or again. The operation then starts again."""
+        turn = self._turn
+        if turn is None:
+            if self._coordinator.view.level < TURNS_LEVEL or not any(map(takes_turn, self._changes)):
+                return False
+            turn = self._turn = Turn(self._coordinator, self._key, WRITE)
+        elif self._held or not turn.is_stale():
+            return False
+        self._settled, self._read_failure, self._lasting = False, None, NO_PREVIOUS
+        turn.take(self._left_ms(), self._on_turn)
+        return True
+
+    def _on_turn(self) -> None:
+        coordinator, turn = self._coordinator, self._turn
+        if turn is None or not self._requests:
+            return
+        bucket = coordinator.view.bucket_of(self._key)
+        if turn.is_held:
+            self._lasting = turn.agreed_digest(max(bucket.properties.r_before_write, self._w()))
+            self._settled = self._lasting != NO_PREVIOUS
+            self.start()
+            return
+        failure, refused = turn.refusal, [one for one in self._requests if takes_turn(one.request.changes)]
+        if failure is None:
+            missing = [one for one in bucket.placement_of(self._key).others if not coordinator.peers.usable(one)]
+            failure = coordinator.peers.failure("unavailable", _NO_MAJORITY, missing)
+            refused = [one for one in refused if bucket.last_write_wins and one.request.changes[0].action == PATCH]
+        if not refused or self._go_on_without(refused, coordinator.load.put_failed(failure)):
+            self.start()
+
+    def _has_turn(self) -> bool:
+        return self._turn is not None and self._turn.is_held
 
     def _rules(self, bucket: BucketView, placement: Placement) -> Rules:
         peers = self._coordinator.peers
@@ -269,6 +317,10 @@ class CellOperation:
                 found = coordinator.witnesses(one.request, bucket, placement, key, one.w)
                 if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
                     operation.witnesses = found
+        if self._has_turn() and len(placement.replicas) > 1:
+            needed = majority(len(placement.replicas))  # The next holder reads one of them.
+            if operation.witnesses is None or operation.witnesses.needed < needed:
+                operation.witnesses = Witnesses(coordinator, placement, key, needed)
         coordinator.store_and_send(operation, home, marker, replaced)
 
     def _w(self) -> int:
@@ -299,6 +351,9 @@ class CellOperation:
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
         write = whole.cells
+        if self._turn is not None and not self._turn.allows(write.event.time):
+            self._settled = False
+            return None, marker
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
@@ -398,7 +453,8 @@ class CellOperation:
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read what was acknowledged before, and start again."""
         w, left_ms = self._w(), self._left_ms()
-        r = min(max(bucket.properties.r_before_write, w) + (not placement.coordinates), bucket.n)
+        r = max(bucket.properties.r_before_write, w, majority(len(placement.replicas)) if self._has_turn() else 0)
+        r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, it leaves time for a write without it.
         get = GetOperation(self._coordinator, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
         get.start(lambda result: self._on_read(get, result))
@@ -411,10 +467,15 @@ class CellOperation:
                 return
             # The bucket stays writable. If a node that stores the write knows more, the reply says so.
             self._read_failure = result
-            if not self._go_on_without_read(result):
+            # A stale value or lifetime would hide the right one.
+            if not self._go_on_without([one for one in self._requests if keeps_lifetime(one.request.changes)], result):
                 return
         elif coordinator.view.version == get.version:
             self._settled = True
+            replicas = get.placement.replicas
+            answered = len([one for one in replicas if one in get.answers])
+            if self._turn is not None and answered < majority(len(replicas)):
+                self._turn.spoil()  # A fallback has answered in place of a replica.
             if len(get.answers) >= self._w() and not get.behind(get.digest):
                 self._lasting = get.digest if get.placement.coordinates else NO_PREVIOUS
         elif self._left_ms() <= 1:
@@ -428,12 +489,8 @@ class CellOperation:
             return
         self.start()
 
-    def _go_on_without_read(self, failure: Failure) -> bool:
-        """Refuse the requests that take over the old value or lifetime: a stale one would hide the right one.
-
-        Returns whether any request is left.
-        """
-        refused = [one for one in self._requests if keeps_lifetime(one.request.changes)]
+    def _go_on_without(self, refused: list[WaitingRequest], failure: Failure) -> bool:
+        """Returns whether any request is left."""
         if len(refused) == len(self._requests):
             self._fail(failure)
             return False
@@ -454,6 +511,15 @@ class CellOperation:
 
     def _answer(self, result: PutResult) -> None:
         self._coordinator.load.measures.puts["ok"] += len(self._requests) - 1
+        if self._turn is None:
+            self._end(result)
+        else:
+            self._turn.end(self._left_ms(), lambda lasted: self._on_turn_ended(result, lasted))
+
+    def _on_turn_ended(self, result: PutResult, lasted: bool) -> None:
+        for one in self._requests:
+            if not lasted and takes_turn(one.request.changes):
+                one.outcome = OVERTAKEN
         self._end(result)
 
     def _fail(self, failure: Failure) -> None:
@@ -465,6 +531,8 @@ class CellOperation:
         """Answer all, and let those that wait have their turn, whatever happens: else the key stayed locked."""
         requests, self._requests = self._requests, []
         try:
+            if self._turn is not None:
+                self._turn.release()
             for one in requests:
                 outcome = one.outcome
                 if not isinstance(result, PutResult):

@@ -15,23 +15,20 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, Change, keeps_lifetime
+from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.keyspace import split_storage_key
 from quorate.core.pages.layout import CELL_BYTES, can_be_paged, is_paged, paged_in
 from quorate.core.pages.selections import foreign_sums
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
 from quorate.core.turns import MOVE, TURNS_LEVEL
-from quorate.node.peers.steps import Wait, together
 from quorate.node.serving.turns import Turn
 
 if TYPE_CHECKING:
@@ -96,21 +93,6 @@ class Claims:
         self._coordinator = coordinator
         self._claims: dict[bytes, _Claim] = {}
         """The oldest first."""
-        self._hands_over = False
-
-    def hand_over(self, timeout_ms: int) -> Awaitable[object]:
-        """Wait for the changes that are under way. New ones that can wait for a claim wait for the next coordinator."""
-        self._hands_over = True
-        keys = [key for key in self._coordinator.queues.waiting if self._is_always_writable(key)]
-        return together([Wait(partial(self._after_changes, key, timeout_ms)) for key in keys])
-
-    def _after_changes(self, key: bytes, timeout_ms: int, reply: _Reply) -> None:
-        _, bucket, own_key = split_storage_key(key)
-        behind = PutRequest(bucket, own_key, changes=(Change(CLAIM_SOURCE, b"", 0),))
-        self._coordinator.queues.do(key, behind, 1, timeout_ms, reply)
-
-    def _is_always_writable(self, key: bytes) -> bool:
-        return not self._coordinator.view.bucket_of(key).serialised
 
     def asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
         """A `reply` that repeats the request while it has to wait."""
@@ -141,9 +123,6 @@ class Claims:
                 self._claims.pop(key).turn.end(timeout_ms, lambda lasted: reply(_YES if lasted else _NO))
             else:
                 reply(_NO)
-            return True
-        if self._hands_over and may_wait(request) and not _is_repeat(request) and self._is_always_writable(key):
-            reply(_WAIT)
             return True
         if claim is not None and not is_held and _conflicts(request, claim):
             if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + HOLD_MS:
@@ -185,7 +164,7 @@ class Claims:
             else:
                 reply(_YES)
 
-        if coordinator.view.level >= TURNS_LEVEL and self._is_always_writable(key):
+        if coordinator.view.level >= TURNS_LEVEL and not coordinator.view.bucket_of(key).serialised:
             claim.turn.take(timeout_ms, on_turn)
         else:
             on_turn()

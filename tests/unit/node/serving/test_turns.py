@@ -2,17 +2,206 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
+from quorate.api.resp.server import RespServer
+from quorate.core.messages import Read, TurnAsk, Write
+from quorate.core.store import MembershipChange
 from quorate.core.turns import HOLD_MS, KEPT_MS, LIFETIME, MOVE, NEXT_MS, WRITE, Grant, TurnTable
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, race
+from tests.unit.resp_session import Session, command
 
 
 @pytest.fixture
 def cluster() -> Cluster:
     return Cluster("conflicts=lww")
+
+
+def send(cluster: Cluster, node: int, line: str) -> Session:
+    session = Session(server=RespServer(cluster.nodes[node], cluster.ports[node], cluster.ports[node]))
+    session.connection.data_received(command(*line.split()))
+    return session
+
+
+def disagree(cluster: Cluster) -> None:
+    """`first` and `second` both coordinate, and both reach the third replica."""
+    cluster.cut(cluster.first, cluster.second)
+    cluster.world.run(10)
+
+
+def hold_back(cluster: Cluster, sender: int, kinds: type | tuple[type, ...]) -> Callable[[], None]:
+    """Delay these messages of `sender` until the result is called."""
+    transmit, held = cluster.transmit, []
+
+    def hold(one: int, target: int, message: Any) -> None:
+        if one == sender and isinstance(message, kinds):
+            held.append((one, target, message))
+        else:
+            transmit(one, target, message)
+
+    def let_go() -> None:
+        assert held
+        cluster.transmit = transmit
+        for one in held:
+            transmit(*one)
+
+    cluster.transmit = hold
+    return let_go
+
+
+def assert_each_once(cluster: Cluster, replies: dict[str, Any]) -> None:
+    cluster.heal()
+    tokens = cluster.call(cluster.second, "wait 5000; GET b:{k}").decode().split(",")
+    assert len(set(tokens)) == len(tokens)
+    assert [token for token, reply in replies.items() if isinstance(reply, int) and token not in tokens] == []
+
+
+def append_everywhere(cluster: Cluster, nodes: list[int], duration_ms: int) -> dict[str, Any]:
+    """One append through each node every other millisecond. Returns the reply for each token."""
+    sessions = {}
+    for at_ms in range(0, duration_ms, 2):
+        sessions |= {f"{node}-{at_ms}": send(cluster, node, f"APPEND b:{{k}} {node}-{at_ms},") for node in nodes}
+        cluster.world.run(2)
+    cluster.world.run(1_500)
+    return {token: session.replies()[0] for token, session in sessions.items()}
+
+
+@pytest.mark.parametrize("properties", ["conflicts=lww", "conflicts=lww r=1 w=1", "conflicts=siblings"])
+def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) -> None:
+    cluster = Cluster(properties)
+    disagree(cluster)
+    replies = append_everywhere(cluster, [cluster.first, cluster.second], 100)
+    assert all(isinstance(reply, int) for reply in replies.values()) and len(set(replies.values())) == len(replies)
+    assert_each_once(cluster, replies)
+
+
+@pytest.mark.parametrize("back_ms", [10, 11, 12])
+def test_no_append_is_lost_while_a_link_heals(cluster: Cluster, back_ms: int) -> None:
+    disagree(cluster)
+    cluster.world.at(back_ms, cluster.heal)
+    replies = append_everywhere(cluster, list(cluster.nodes), 30)
+    assert all(isinstance(reply, int) for reply in replies.values())
+    assert_each_once(cluster, replies)
+
+
+def test_no_append_is_lost_while_the_first_replica_restarts(cluster: Cluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} start,")
+    cluster.kill(cluster.first)
+    cluster.join(cluster.first)
+    replies = append_everywhere(cluster, list(cluster.nodes), 30)
+    assert all(isinstance(reply, int) for token, reply in replies.items() if not token.startswith(f"{cluster.first}-"))
+    assert_each_once(cluster, replies)
+
+
+def test_no_append_is_lost_while_the_first_replica_leaves(cluster: Cluster) -> None:
+    node, sessions, stages = cluster.nodes[cluster.second], {}, set()
+    change = MembershipChange("leave", f"n{cluster.first}")
+    plan_id = MembershipCluster.call(cluster, lambda reply: node.plan(change, reply)).document["id"]
+    node.commit(change, plan_id, lambda result: None)
+    for step in range(5_000):
+        if cluster.first not in node.view.names:
+            break
+        stages.add(cluster.stage(cluster.second))
+        for one in (cluster.second, cluster.fallback):
+            sessions[f"{one}-{step}"] = send(cluster, one, f"APPEND b:{{k}} {one}-{step},")
+        cluster.world.run(2)
+    cluster.world.run(1_500)
+    replies = {token: session.replies()[0] for token, session in sessions.items()}
+    assert len(stages) > 2 and cluster.first not in node.view.names
+    assert all(isinstance(reply, int) for reply in replies.values())
+    assert_each_once(cluster, replies)
+
+
+@pytest.mark.parametrize(
+    ("creation", "take", "value"),
+    [
+        ("SADD b:{k} a", "SPOP b:{k}", b"a"),
+        ("ZADD b:{k} 1 a", "ZPOPMIN b:{k}", [b"a", b"1"]),
+        ("ZADD b:{k} 1 a", "ZREM b:{k} a", 1),
+        ("ZADD b:{k} 1 a", "ZADD b:{k} NX 2 b", 1),
+        ("SET b:{k} a", "GETDEL b:{k}", b"a"),
+        ("SET b:{k} a", "GETSET b:{k} b", b"a"),
+        ("SET b:{k} a", "RENAME b:{k} b:{k}to", b"OK"),
+    ],
+)
+def test_two_coordinators_hand_out_a_value_once(cluster: Cluster, creation: str, take: str, value: Any) -> None:
+    disagree(cluster)
+    for delay_ms in range(4):
+        cluster.call(cluster.first, f"DEL b:{{k}}; {creation}")
+        assert race(cluster, (0, cluster.first, take), (delay_ms, cluster.second, take)).count(value) == 1
+
+
+def test_a_move_holds_back_another_coordinator(cluster: Cluster) -> None:
+    disagree(cluster)
+    for delay_ms in range(0, 16, 2):
+        cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
+        _, taken = race(cluster, (2, cluster.first, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.second, "GETDEL b:{k}"))
+        assert {taken, cluster.call(cluster.first, "GET b:{k}to")} == {b"a", None}
+
+
+@pytest.mark.parametrize("skew_ms", [0, 400])
+def test_a_write_that_was_overtaken_is_unknown_and_replaces_nothing(cluster: Cluster, skew_ms: int) -> None:
+    cluster.call(cluster.first, "SET b:{k} a")
+    cluster.ports[cluster.first].skew_ms += skew_ms
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.first, Write)
+    late = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(10)
+    assert cluster.call(cluster.second, "APPEND b:{k} c") == 2
+    let_go()
+    cluster.world.run(1_000)
+    assert str(late.replies()[0]).startswith("UNKNOWN")
+    cluster.heal()
+    assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
+
+
+def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: Cluster) -> None:
+    let_go = hold_back(cluster, cluster.first, Write)
+    slow = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(2 * HOLD_MS)
+    let_go()
+    cluster.world.run(20)
+    assert slow.replies() == [1]
+
+
+def test_a_write_never_has_a_later_time_than_its_turn_has_announced(cluster: Cluster) -> None:
+    session = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(1)
+    cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
+    cluster.world.run(50)
+    limits = [message.until for _, _, message in cluster.sent if isinstance(message, TurnAsk)]
+    assert session.replies() == [1]
+    assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
+
+
+def test_a_turn_replaces_the_read(cluster: Cluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} a; wait 10")
+    cluster.sent.clear()
+    assert cluster.call(cluster.first, "APPEND b:{k} b; wait 10; EXPIRE b:{k} 100") == 1
+    assert not any(isinstance(message, Read) for _, _, message in cluster.sent)
+
+
+def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: Cluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} a; SADD b:{k}set m")
+    cluster.part(cluster.first, cluster.fallback)
+    lines = [
+        "APPEND b:{k} b",
+        "SETRANGE b:{k} 0 b",
+        "INCR b:{k}n",
+        "SADD b:{k}set n",
+        "SREM b:{k}set m",
+        "SET b:{k}s v",
+    ]
+    for node in (cluster.first, cluster.fallback):
+        assert all(str(cluster.call(node, line)).startswith("UNAVAILABLE") for line in lines[:2])
+    assert [cluster.call(cluster.first, line) for line in lines[2:]] == [1, 1, 1, b"OK"]
+    assert cluster.call(cluster.second, "APPEND b:{k} c") == 2
+    cluster.heal()
+    assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,87 @@
+"""On three real nodes, clients append and pop while one node leaves and returns."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from tests.conftest import Cluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+KEYS = 8
+ACKNOWLEDGED = 300
+"""Commands between two steps of a test."""
+
+
+def connect(cluster: Cluster, node: int) -> redis.Redis:
+    """A client that repeats nothing."""
+    host, port = cluster.address(node).rsplit(":", 1)
+    return redis.Redis(host, int(port), socket_timeout=30, retry=Retry(NoBackoff(), 0))
+
+
+class Clients:
+    """Append unique tokens to some keys, and exchange them with others."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.stopped = threading.Event()
+        self.numbers = count()
+        self.appended: list[bytes] = []
+        self.refused: list[bytes] = []
+        self.taken: list[bytes | None] = []
+
+    def run(self, node: int) -> None:
+        with connect(self.cluster, node) as client:
+            while not self.stopped.is_set():
+                number = next(self.numbers)
+                token = b"%d" % number
+                try:
+                    client.append(f"last:log{number % KEYS}", token + b",")
+                    self.appended.append(token)
+                    self.taken.append(client.getset(f"last:slot{number % KEYS}", token))
+                except redis.RedisError as error:
+                    if token not in self.appended[-1_000:] and str(error).startswith(("UNAVAILABLE", "OVERLOADED")):
+                        self.refused.append(token)
+                    self.stopped.wait(0.002)
+
+    def wait_for_progress(self) -> None:
+        goal, ends_s = len(self.appended) + ACKNOWLEDGED, time.monotonic() + 120
+        while len(self.appended) < goal:
+            assert time.monotonic() < ends_s, "two of three nodes keep accepting appends"
+            time.sleep(0.01)
+
+
+@pytest.mark.parametrize("fault", ["terminate", "kill", "stop"])
+def test_each_token_is_kept_and_handed_out_once(cluster: Cluster, fault: str) -> None:
+    with connect(cluster, 1) as client:
+        client.execute_command("KV.BUCKET", "last", "conflicts=lww")
+    clients = Clients(cluster)
+    with ThreadPoolExecutor(12) as pool:
+        running = [pool.submit(clients.run, node) for node in 4 * (1, 2, 3)]
+        try:
+            for node in (1, 2):
+                clients.wait_for_progress()
+                getattr(cluster.node(node), fault)()
+                clients.wait_for_progress()
+                if fault == "stop":
+                    cluster.node(node).cont()
+                else:
+                    cluster.restart(node)
+            clients.wait_for_progress()
+        finally:
+            clients.stopped.set()
+    for future in running:
+        future.result()
+    with connect(cluster, 3) as client:
+        stored = Counter(b"".join([client.get(f"last:log{key}") for key in range(KEYS)]).split(b",")[:-1])
+    lost = [token for token in clients.appended if token not in stored]
+    twice = [token for token, times in [*stored.items(), *Counter(clients.taken).items()] if token and times > 1]
+    assert (lost, twice, [token for token in clients.refused if token in stored]) == ([], [], [])
