@@ -25,6 +25,7 @@ CAUGHT_BY = {
     "the-buckets-ttl-does-not-restart": 1,
     "an-append-undoes-an-expire": 28,
     "appends-do-not-take-turns": 3,
+    "two-coordinators-append-at-once": 1,
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,

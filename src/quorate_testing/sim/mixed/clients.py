@@ -154,6 +154,7 @@ class Clients:
             overlaps=bucket.conflicts == ("none",) or (no_fallbacks and not self.moving),
             edits_in_one_step=self._level not in (1, 2),
             one_coordinator=not (self.ever_disturbed or cluster.layout.regions),
+            one_region=not cluster.layout.regions,
             watched=watch.commands[0][-1] if watch else "",
             follows=watch or subject.contexts.get(commands[0][-1], ("", None))[1],
         )

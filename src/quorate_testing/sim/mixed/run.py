@@ -362,6 +362,8 @@ class MixedSimulation:
         rng, features = occurrence.rng, self._features
         decided = subject.bucket.conflicts == ("none",)
         traffic = self._traffic(subject, rng)
+        if self._append_together(name, subject, traffic):
+            return
         count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1
         subject.features.update(["race"] * (count > 1))
         calm = not self._clients.disturbed and not self._clients.moving and "conversion" not in features
@@ -378,6 +380,27 @@ class MixedSimulation:
         for script in scripts:
             region = rng.choice(regions_of(self.cluster.ring))
             self._start_client(subject, iter(script), region, SeededRng(rng.below(1 << 31)), PAUSES_MS)
+
+    def _append_together(self, name: str, subject: Subject, traffic: Traffic) -> bool:
+        """In some rounds with faults, the key gets only APPENDs, through several nodes at the same moment."""
+        rng = self._streams.stream("appends", name)
+        fits = self._clients.disturbed and subject.bucket.conflicts == ("lww",) and {"string", "race"} <= self._features
+        if not fits or self.cluster.layout.regions or not rng.chance(0.3):
+            return False
+
+        def done() -> None:
+            self._busy -= 1
+
+        def send() -> None:
+            ready = [number for number, machine in self.cluster.machines.items() if machine.ready]
+            for number in rng.sample(ready, min(len(ready), RACING_WRITES_MAX)):
+                self._busy += 1
+                self._clients.send(next(self._numbers), number, subject, traffic.append(), done)
+            done()
+
+        self._busy += 1
+        self.loop.after_ms(rng.choice(PAUSES_MS) * rng.uniform(1.0, 2.0), send)
+        return True
 
     def _start_client(
         self, subject: Subject, requests: Iterator[Request], region: str, rng: SeededRng, pauses_ms: tuple[float, ...]

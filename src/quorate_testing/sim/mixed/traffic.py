@@ -78,6 +78,9 @@ class Traffic:
         expire = ("PEXPIRE", KEY, str(400 + self._rng.below(800)))
         return [Request(((name, KEY, *arguments),), (self._type,)), Request((expire,), ("expire",))]
 
+    def append(self) -> Request:
+        return Request((("APPEND", KEY, self._text()),), ("string", "race"))
+
     def late_repeat(self, others: int) -> list[Request]:
         """A write, `others` more, and then the first again under the same operation id."""
         puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]

@@ -4,7 +4,8 @@
   linearizability.
 - In an always-writable bucket, it sees the acknowledged operations whose quorums overlap with its own, and any of the
   others. Where operations do not overlap, this leaves one possibility.
-- While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it.
+- While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it. In an
+  `lww` bucket of one region, that holds for acknowledged APPENDs under any fault.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 """
 
@@ -63,6 +64,8 @@ class Operation:
     """False below feature level 3, where APPEND and KEEPTTL read and then write."""
     one_coordinator: bool = False
     """The cluster has one region, and has had no fault."""
+    one_region: bool = False
+    """The cluster has one region."""
     any_reply: bool = False
     """It is done, but the reply says nothing about this key."""
     watched: str = ""
@@ -85,7 +88,8 @@ class Operation:
     @property
     def takes_turns(self) -> bool:
         is_edit = self.keeps_lifetime and self.edits_in_one_step and self.known
-        return is_edit and self.one_coordinator and len(self.conflicts) == 1
+        needs_majority = self.one_region and self.conflicts == ("lww",) and self.commands[0][0] == "APPEND"
+        return is_edit and (self.one_coordinator or needs_majority) and len(self.conflicts) == 1
 
     @property
     def reads_only(self) -> bool:

@@ -13,7 +13,7 @@ from quorate.core.ring.succession import with_buckets
 from quorate.core.store import Failure
 from quorate.data.session import Session
 from quorate.node.ring import bucket_changes, conversion
-from quorate.node.serving import coordinator
+from quorate.node.serving import cell_operation, coordinator
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.storage.recent_operations import RecentOperations
@@ -64,6 +64,15 @@ def an_append_undoes_an_expire(patches: Patches) -> None:
 @_of_model("APPEND reads and writes at the client's node, not at the key's coordinator.", "string", "lww", "race")
 def appends_do_not_take_turns(patches: Patches) -> None:
     patches.replace(Session, "coordinates_edits", lambda self, key: False)
+
+
+@_of_model(
+    "Two coordinators of a key append to the same value.",
+    *("string", "lww", "race", "fault"),
+    faults=("bridge", "reset", "restart", "partition"),
+)
+def two_coordinators_append_at_once(patches: Patches) -> None:
+    patches.replace(cell_operation, "takes_turn", lambda changes: False)
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
