@@ -23,7 +23,8 @@ from msgspec.structs import replace
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.errors import CallerError, StorageError
-from quorate.core.pages.layout import CELL_BYTES, can_be_paged, is_paged, paged_in
+from quorate.core.pages.layout import CELL_BYTES, is_paged, paged_in
+from quorate.core.pages.puts import kept_as_marks, trees_of
 from quorate.core.pages.selections import foreign_sums
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
@@ -180,7 +181,8 @@ class Claims:
             record, marker, _ = storage.records.previous(key)
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
-                for top in [cell for cell in record.cells if can_be_paged(cell.name)]:
+                as_marks = kept_as_marks(record, [], actor, self._coordinator.view.level)
+                for top in [top for top in trees_of(record) if top not in as_marks]:
                     paged = paged_in(top)
                     require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - CELL_BYTES)
         except CallerError as error:
