@@ -19,6 +19,7 @@ from tests.sampling import sampled
 MIXED = SimOptions(workload="mixed")
 
 CAUGHT_BY = {
+    "a-merge-ignores-trees-of-marks": 1,
     "a-reset-counts-increments-again": 8,
     "a-write-after-the-expiry-deletes-the-old-value": 1,
     "expiry-is-not-decided": 1,

@@ -8,6 +8,7 @@ from typing import Any
 from quorate.core import kept_lifetimes, register_values, store
 from quorate.core.causality import cell_events, dotted_version_vectors
 from quorate.core.keyspace import storage_key
+from quorate.core.pages import mark_trees
 from quorate.core.ring import metadata, regions
 from quorate.core.ring.succession import with_buckets
 from quorate.core.store import Failure
@@ -31,6 +32,16 @@ def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] 
 @_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
 def a_reset_counts_increments_again(patches: Patches) -> None:
     patches.replace(cell_events, "marks_for", lambda *cells, **options: [])
+
+
+@mutant(
+    "A merge does not look up concurrent increments in the tree that a reset has kept.",
+    ("model",),
+    SimOptions(workload="mixed", features=("hash", "siblings", "reset", "race", "regions"), small_pages=True),
+    "few seeds enable all the features that it needs",
+)
+def a_merge_ignores_trees_of_marks(patches: Patches) -> None:
+    patches.replace(mark_trees, "marked", lambda *arguments: {})
 
 
 @_of_model(
