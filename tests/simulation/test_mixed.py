@@ -47,6 +47,13 @@ def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
     assert outcome.operations["put ok"] > 10
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("level", "seed"), [(1, 5), (1, 8), (1, 9), (1, 11), (2, 5), (2, 8)])
+def test_the_model_holds_during_an_upgrade(level: int, seed: int) -> None:
+    options = SimOptions(workload="mixed", level=level)
+    assert run(seed, options).violations == [], replay_command(seed, options)
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

@@ -21,7 +21,7 @@ from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.cell_client import CLIENTS_MAX
 from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS
-from quorate_testing.sim.mixed.features import FEATURES
+from quorate_testing.sim.mixed.features import FEATURES, NEED_LEVEL_2
 from quorate_testing.sim.mutants.registry import mutants
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import names_of
@@ -149,6 +149,8 @@ def sim_command(
     _check_modes(seed, runs, trace, shrink, twice, as_json, report, bool(about or only))
     if options.features and options.workload != "mixed":
         raise click.UsageError("--features belongs to the mixed workload; add --workload mixed")
+    if level == 1 and (refused := sorted(NEED_LEVEL_2.intersection(options.features))):
+        raise click.UsageError(f"the feature '{refused[0]}' needs feature level 2; leave it out, or use --level 2")
     first = secrets.randbelow(SEEDS_RANGE) if seed is None else seed
     if options.mutant:
         run_upon_sources()  # A planted bug replaces functions, and those of an extension cannot be replaced.

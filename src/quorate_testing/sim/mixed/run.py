@@ -27,7 +27,7 @@ from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.layout import REGIONS, Layout
 from quorate_testing.sim.loop import VirtualLoop
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
-from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
+from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, NEED_LEVEL_2, TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
 from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
@@ -62,7 +62,7 @@ class MixedSimulation:
         self._streams = streams = Streams(seed)
         self._features = choose_features(streams.stream("features"), options.features)
         if options.level == 1:
-            self._features -= {"conversion"}  # Refused at this level.
+            self._features -= NEED_LEVEL_2
         if options.regions:
             self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
@@ -352,7 +352,9 @@ class MixedSimulation:
         usual = self._streams.stream("type", subject.tag).choice(types)
         type = usual if rng.chance(0.85) else rng.choice(types)
         decided = subject.bucket.conflicts == ("none",)
-        return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
+        # At level 1, a reset that has missed an increment can count earlier increments again.
+        increments = decided or self.options.level != 1 or features.isdisjoint({"race", "fault", "regions"})
+        return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms(), increments)
 
     def _start_clients(self, name: str, subject: Subject) -> None:
         occurrence = self._scene.occurrence(name)

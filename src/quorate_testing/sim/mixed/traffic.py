@@ -38,10 +38,21 @@ class Traffic:
     """For one key in one round."""
 
     def __init__(
-        self, rng: SeededRng, features: frozenset[str], type: str, numbers: Iterator[int], decided: bool, now_ms: int
+        self,
+        rng: SeededRng,
+        features: frozenset[str],
+        type: str,
+        numbers: Iterator[int],
+        decided: bool,
+        now_ms: int,
+        increments: bool = True,
     ) -> None:
-        """`type`: that of most commands. `decided`: the key is in a `conflicts=none` bucket."""
+        """`type`: that of most commands. `decided`: the key is in a `conflicts=none` bucket.
+
+        Without `increments`, it assigns numbers instead.
+        """
         self._rng = rng
+        self._increments = increments
         self._features = features if decided else features - {"list", "script", "condition"}
         self._types = [one for one in TYPES if one in self._features] or ["string"]
         self._type = type if type in self._types else self._types[0]
@@ -132,6 +143,8 @@ class Traffic:
             "hyperloglog": (("PFADD", name),),
             "list": (("RPUSH", self._text()), ("RPUSH", self._text()), ("LPOP",)),
         }
+        if not self._increments:
+            choices |= {"counter": (("SET", amount),), "hash": choices["hash"][:1], "zset": choices["zset"][:1]}
         return self._rng.choice(choices[type])
 
     def _reset(self, type: str) -> Command:
