@@ -286,3 +286,30 @@ def test_the_remedy_is_part_of_the_redis_commands() -> None:
     assert "blocked" not in preview and "deleted in bucket 'b'" in str(preview["warnings"])
     assert json.loads(cluster.do(2, *force, *remedy))["forced"]
     assert cluster.balances("b:x") == [None]
+
+
+def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
+    """They are filled from the only remaining replica, which has half a transfer."""
+    cluster = Cluster(3, ("",))
+    cluster.tear((1, 3))
+    cluster.anti_entropy = True
+    for number in (1, 3):
+        cluster.wipe(number)
+    cluster.come_back(1, 3)
+    cluster.run_until(lambda: not any(node.filling.partitions for node in cluster.nodes.values()), "they are filled")
+    lose(cluster, (3,))
+    refusal = cluster.force((3,))
+    assert named(refusal) == ["b"] and "n1: not filled" in refusal.message
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_a_restart_of_a_remaining_member_is_no_obstacle(clean: bool) -> None:
+    cluster = Cluster(3, ("",), anti_entropy=True)
+    cluster.transfer()
+    lose(cluster, (3,))
+    if clean:
+        cluster.nodes[1].stop()
+    cluster.kill(1)
+    cluster.come_back(1)
+    assert isinstance(cluster.force((3,)), Admin)
+    assert cluster.balances("b:x", "b:y") == [70, 130]

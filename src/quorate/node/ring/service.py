@@ -90,7 +90,7 @@ class RingService:
         self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
         self._plan_driver = driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling)
         self.candidates = Candidates(ports, view, peers, rings)
-        self._survey = TraceSurvey(ports, view, peers, storage.registers.traced, filling)
+        self._survey = TraceSurvey(ports, view, peers, storage, filling)
         self.reconfiguration = Reconfiguration(
             ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
         )

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
+from quorate.core.buckets import DEFAULTS
+from quorate.core.keyspace import storage_key
 from quorate.core.messages import TracesAsk, TracesReply
 from quorate.core.ring.partial_transactions import Survey
 from quorate.core.store import Remedy
@@ -13,7 +15,7 @@ from quorate.node.healing.filling import Filling
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
-from quorate.node.storage.traced_buckets import TracedBuckets
+from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
 TIMEOUT_MS: Final = 1_200
@@ -22,11 +24,11 @@ TIMEOUT_MS: Final = 1_200
 class TraceSurvey:
     """Both sides of it, for one node."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, traced: TracedBuckets, filling: Filling) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage, filling: Filling) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
-        self._traced = traced
+        self._registers = storage.registers
         self._filling = filling
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
@@ -49,4 +51,6 @@ class TraceSurvey:
         self._ports.transport.send(member, self._reply(message.id))
 
     def _reply(self, id: int) -> TracesReply:
-        return TracesReply(id, self._traced.traces(), bool(self._filling.partitions))
+        # A first filling proves nothing: a node that has forgotten its votes is filled again before it votes.
+        unfilled = bool(self._filling.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
+        return TracesReply(id, self._registers.traced.traces(), unfilled)
