@@ -18,7 +18,13 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from quorate.cli.common.confirmation import check_answerable, even_if_running_option, remedy_options, yes_option
+from quorate.cli.common.confirmation import (
+    check_answerable,
+    even_if_running_option,
+    remedy_options,
+    remedy_understood,
+    yes_option,
+)
 from quorate.cli.common.options import node_options
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
@@ -199,7 +205,8 @@ def _removal(
     change = {**change, "stopped": stopped, **({"even_if_running": True} if even_if_running else {})}
     if (remedy := Remedy(delete_buckets, accept_partial_transactions)) != NO_REMEDY:
         change["remedy"] = msgspec.to_builtins(remedy)
-    return _change(change, **how)
+    with remedy_understood():
+        return _change(change, **how)
 
 
 def _planned(link: ClusterLink, change: dict[str, Any]) -> dict[str, Any]:

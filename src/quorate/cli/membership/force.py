@@ -13,7 +13,13 @@ from typing import Any
 import click
 import msgspec
 
-from quorate.cli.common.confirmation import check_answerable, even_if_running_option, remedy_options, yes_option
+from quorate.cli.common.confirmation import (
+    check_answerable,
+    even_if_running_option,
+    remedy_options,
+    remedy_understood,
+    yes_option,
+)
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.exit_codes import ERROR
@@ -61,7 +67,7 @@ def force_command(
     check_answerable(yes, as_json)
     remedy = Remedy(delete_buckets, accept_partial_transactions)
     chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
-    with ClusterLink(node, password) as link:
+    with ClusterLink(node, password) as link, remedy_understood():
         members = link.ask("KV.MEMBERS")["members"]
         ring = link.ask("KV.RING")
         staying = _staying(members, lost)
