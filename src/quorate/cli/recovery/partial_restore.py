@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from quorate.cli.recovery.merged_buckets import LeftOut
-from quorate.core.buckets import DEFAULTS
 from quorate.core.errors import CallerError
 from quorate.core.ring.losses import listed
 from quorate.core.ring.partial_transactions import BUCKETS_NAMED_MAX
-from quorate.core.ring.region_changes import kept_elsewhere
 from quorate.core.transaction_traces import ACROSS_BUCKETS
 from quorate.server.backups.parts import Backup
 
@@ -30,14 +28,8 @@ class PartialRestore:
     def check_backup(self) -> None:
         """Are the loaded records whole, and all that their transactions wrote?"""
         backup, loaded = self._backup, self._loaded
-        if not loaded:
-            return
-        if backup.uncovered()[0]:
+        if loaded and backup.uncovered()[0]:
             raise _refusal(loaded, "The backup may lack some of their writes", "choose a complete backup")
-        if copied := self._lacking_a_region():
-            raise _refusal(
-                copied, "The backup has one region, which may lack some of their writes", "use a backup of all regions"
-            )
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
         others = sorted(set(sharing) - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
@@ -51,22 +43,6 @@ class PartialRestore:
             raise _refusal(targets, "Keys that clients write keep their values", "leave out --no-hold-writes")
         if used := [one for one in targets if not is_empty(one)]:
             raise _refusal(used, "The keys that are there keep their values", "use --replace instead of --merge")
-
-    def _lacking_a_region(self) -> list[bytes]:
-        """The loaded buckets that a missing region decides, or that may share transactions with such a bucket."""
-        newest = self._backup.newest
-        cluster = newest.cluster()
-        regions = {member.region for member in cluster.ring.members if member.name in newest.members}
-        if len(regions) != 1:
-            return []
-        table = cluster.read_table()
-        elsewhere = {one for one in kept_elsewhere(cluster.ring, table, *regions) if table.properties(one).serialised}
-        return [
-            one
-            for one in self._loaded
-            if (one if one in table.buckets else DEFAULTS) in elsewhere
-            or (elsewhere and self._backup.traces[one] & ACROSS_BUCKETS)
-        ]
 
 
 def _named(buckets: Sequence[bytes]) -> str:

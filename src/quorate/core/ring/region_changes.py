@@ -137,14 +137,9 @@ def check_unnamed(region: str, table: BucketTable) -> None:
             )
 
 
-def kept_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[bytes]:
-    """The buckets, or `DEFAULTS`, that `region` does not keep."""
-    return [name for name, _, regions in _kept(ring, table) if region not in regions]
-
-
 def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
-    """The same in a message."""
-    return [_text(name) or "the defaults" for name in kept_elsewhere(ring, table, region)]
+    """The buckets that `region` does not keep."""
+    return [_text(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
 
 
 def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
