@@ -84,14 +84,15 @@ def test_a_fuse_burns_between_two_turns_of_one_moment() -> None:
     assert ran == ["a"]
 
 
-def test_a_fuse_that_spares_the_process_loses_no_callback() -> None:
+def test_a_fuse_that_spares_the_process_keeps_its_callbacks_in_order() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []
     process.call_soon(lambda: ran.append("a"))
+    process.call_soon(lambda: ran.append("b"))
     process.light_fuse(1, lambda: ran.append("bang"))
     loop.run_until(0)
-    assert ran == ["bang", "a"]
+    assert ran == ["bang", "a", "b"]
 
 
 @given(st.floats(0.9, 1.1), st.floats(0, 10_000))

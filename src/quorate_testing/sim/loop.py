@@ -61,7 +61,7 @@ class VirtualLoop:
         """Run everything due up to and including `end_us`, and leave the time there."""
         heap = self._heap
         while heap and heap[0][0] <= end_us:
-            time_us, _, timer = heappop(heap)
+            time_us, sequence, timer = heappop(heap)
             callback = timer.callback
             if callback is None:
                 continue
@@ -76,7 +76,7 @@ class VirtualLoop:
                     process.fuse -= 1
                     if process.fuse == 0:
                         self.now_us = time_us
-                        self._push(time_us, timer)
+                        heappush(heap, (time_us, sequence, timer))  # It keeps its place if the process is spared.
                         process.explode()
                         continue
             self.now_us = time_us
