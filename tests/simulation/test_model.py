@@ -31,7 +31,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
             clock=Moment(began, ended),
             round=int(round),
             conflicts=(conflicts,),
-            ttls_ms={"key": ttl_ms},
+            ttls_ms={"key": ttl_ms, "twin": 0},
             region="".join(region),
             overlaps=overlaps or round != "2",
         )
@@ -196,6 +196,16 @@ def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(con
     persisted = [written[0], "1 2-3: PERSIST → 1", written[1]]
     assert allowed(conflicts, [*persisted, "1 900-901: GET → '101'"], ttl_ms=100)
     assert not allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
+
+
+def test_a_rename_that_uncovers_a_hidden_value_restarts_only_the_buckets_ttl() -> None:
+    collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
+    renamed = "3 50-50: RENAME twin → 'OK'"
+    counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
+    assert allowed("lww", [*collided, renamed, counter.format(150)], ttl_ms=100)
+    own = [*collided, "2 10-10: PEXPIRE 70 → 1", renamed]
+    assert allowed("lww", [*own, counter.format(80)], ttl_ms=100)
+    assert not allowed("lww", [*own, counter.format(150)], ttl_ms=100)
 
 
 def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:

@@ -264,9 +264,19 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
                 raise Refused("ERR")
             if step.unfinished and key.choose.maybe():
                 return None  # Two keys do not change atomically yet, but the value is never lost.
-            key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
+            _remove_moved(key)
             return "OK"
     raise ValueError(words)
+
+
+def _remove_moved(key: Key) -> None:
+    """A hidden value of another type may stay. The removal is then a write to it, and restarts the bucket's `ttl`."""
+    if key.hides_another_type and key.choose.maybe():
+        for name in {fact.name for fact in key.facts()}:
+            key.remove(key.type, name)
+        key.changed()
+    else:
+        key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
 
 
 def _copy(step: Step, source: Key, target: Key) -> bool:
