@@ -222,6 +222,14 @@ def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> 
     assert not allowed("siblings", [puts[0], "2 3-8: SET b → 'OK'", f"2 4-5: {both}"]), "all replicas held the first"
 
 
+def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answered() -> None:
+    puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
+    one = "KV.GET → [('b', '', 0)]"
+    assert allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 8-9: {one}"])
+    assert not allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 21-22: {one}"])
+    assert not allowed("siblings", [*puts, "2 7-20: DEL → 1", f"2 8-9: {one}"]), "all replicas held both"
+
+
 def test_fallbacks_never_report_a_key_as_missing() -> None:
     assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 

@@ -37,6 +37,7 @@ KEEP_LATEST: Final = "KEEP-LATEST"
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
+_REPLACEMENTS: Final = frozenset({"SET", "KV.PUT", "DEL", "KV.DEL", "HSET", "ZADD"})
 _LIFETIME_COMMANDS: Final = frozenset({"PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX"})
 
 
@@ -84,6 +85,11 @@ class Operation:
     @property
     def keeps_lifetime(self) -> bool:
         return self.commands[0][0] == "APPEND" or "KEEPTTL" in self.commands[0]
+
+    @property
+    def writes_first(self) -> bool:
+        """It replaces what its coordinator holds, and then what the replicas report."""
+        return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_lifetime
 
     @property
     def takes_turns(self) -> bool:
@@ -309,7 +315,12 @@ class _Search:
         missed = frozenset(fact for fact in known if fact.write >= first_of_round)
         if all(fact.type == LIFETIME for fact in missed):
             return stages
-        return (State(added, known - missed), *stages)
+        first = known - missed
+        writes = sorted({fact.write for fact in missed if fact.type != LIFETIME})
+        # The coordinator may hold some of these writes. A view can combine any of the stages.
+        held = [{fact for fact in missed if fact.write == write} for write in writes]
+        partly = [State(added, first | facts) for facts in held] if len(held) > 1 and operation.writes_first else []
+        return (State(added, first), *partly, *stages)
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
