@@ -11,11 +11,11 @@ import ast
 import pytest
 
 from quorate_testing.sim.model.facts import Moment
-from quorate_testing.sim.model.search import KEEP_LATEST, Operation, explain
+from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, explain
 
 
-def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True) -> bool:
-    history = []
+def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False) -> bool:
+    history: list[Operation] = []
     for line in lines:
         when, rest = line.split(": ", 1)
         sent, reply = rest.split(" → ")
@@ -24,7 +24,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
         commands = tuple((name, "key", *more) for name, *more in map(str.split, sent.split("; ")))
         operation = Operation(
             commands,
-            None if reply == "?" else ast.literal_eval(f"[{reply}]"),
+            None if reply == "?" else [NO_TOTALS] if reply == "no totals" else ast.literal_eval(f"[{reply}]"),
             known=reply != "?",
             began_us=began * 1000,
             ended_us=ended * 1000,
@@ -34,6 +34,8 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
             ttls_ms={"key": ttl_ms, "twin": 0},
             region="".join(region),
             overlaps=overlaps or round != "2",
+            paged=paged,
+            follows=next(one for one in history if "@1" in one.commands[0]) if paged and "CTX" in sent else None,
         )
         history.append(operation)
     verdict = explain(history)
@@ -228,6 +230,19 @@ def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answer
     assert allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 8-9: {one}"])
     assert not allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 21-22: {one}"])
     assert not allowed("siblings", [*puts, "2 7-20: DEL → 1", f"2 8-9: {one}"]), "all replicas held both"
+
+
+def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_nothing() -> None:
+    read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
+    here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))
+    grown = [*read, "1 5-6 eu: HINCRBY a 1 → 6", here]
+    assert allowed("siblings", [*grown, "2 9-10: HGET a → '6'"], paged=True)
+    assert not allowed("siblings", [*grown, "2 9-10: HGET a → '1'"], paged=True)
+    assert not allowed("siblings", grown), "the context of a small hash has all totals"
+    assert allowed("siblings", [*read, elsewhere], paged=True)
+    assert not allowed("siblings", [*read, here], paged=True)
+    assert not allowed("siblings", [*read, "1 5-6 eu: HSET b 1 → 1", here], paged=True)
+    assert not allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
 
 
 def test_fallbacks_never_report_a_key_as_missing() -> None:

@@ -13,6 +13,7 @@ from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
 from quorate_testing.sim.model.commands import Command
 from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import Operation
+from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
 
 TWINS: Final = "twins"
@@ -67,9 +68,8 @@ class Subject:
 
 
 class Clients:
-    def __init__(self, cluster: Cluster, trace: Trace, level: int) -> None:
-        """`level`: as in `SimOptions`."""
-        self._level = level
+    def __init__(self, cluster: Cluster, trace: Trace, options: SimOptions) -> None:
+        self._options = options
         self._cluster = cluster
         self._trace = trace
         self._ports = RedisPorts(cluster)
@@ -152,9 +152,11 @@ class Clients:
             ttls_ms={KEY: 1000 * bucket.ttl_s, TWIN: 0},
             region=region,
             overlaps=bucket.conflicts == ("none",) or (no_fallbacks and not self.moving),
-            edits_in_one_step=self._level not in (1, 2),
+            edits_in_one_step=self._options.level not in (1, 2),
             one_coordinator=not (self.ever_disturbed or cluster.layout.regions),
             one_region=not cluster.layout.regions,
+            disturbed=self.disturbed or self.moving,
+            paged=self._options.small_pages,
             watched=watch.commands[0][-1] if watch else "",
             follows=watch or subject.contexts.get(commands[0][-1], ("", None))[1],
         )

@@ -13,6 +13,7 @@ from quorate.api.resp.server import RespServer
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.model.facts import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET
+from quorate_testing.sim.model.search import NO_TOTALS
 
 UNKNOWN: Final = Error("UNKNOWN")
 NOT_DONE: Final = Error("UNAVAILABLE")
@@ -126,6 +127,8 @@ def as_in_model(command: Words, reply: Any) -> object:
         code = str(reply).split()[0]
         if code in ("UNAVAILABLE", "OVERLOADED", "LATE"):
             return NOT_DONE
+        if "cannot carry all counters" in str(reply) and code == "ERR":
+            return NO_TOTALS
         return WRONG_BUCKET if "conflicts=none" in str(reply) and code == "ERR" else Error(code)
     if command[0] == "KV.RANGE":
         return [_row(row) for _, (_, rows) in reply[1] for row in rows]

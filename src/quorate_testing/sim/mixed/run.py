@@ -74,7 +74,7 @@ class MixedSimulation:
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
         self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
-        self._clients = Clients(cluster, self.trace, options.level)
+        self._clients = Clients(cluster, self.trace, options)
         self._operator = Operator(cluster)
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
         self._scene = scene = Scene(cluster, stakes, streams, self.trace, options.skipped)

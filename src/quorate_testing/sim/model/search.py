@@ -34,6 +34,8 @@ TIME_LIMIT_US: Final = 1_000_000
 """A forwarded request can be on its way for this long, even if its sender has died."""
 KEEP_LATEST: Final = "KEEP-LATEST"
 """Not a command: stands for a change of `conflicts`."""
+NO_TOTALS: Final = commands.Error("ERR no totals")
+"""The refusal of a context that could not carry the totals of a large collection's counters."""
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
@@ -67,6 +69,10 @@ class Operation:
     """The cluster has one region, and has had no fault."""
     one_region: bool = False
     """The cluster has one region."""
+    disturbed: bool = False
+    """Its round had faults, or a region joined."""
+    paged: bool = False
+    """Even the smallest collections count as large."""
     any_reply: bool = False
     """It is done, but the reply says nothing about this key."""
     watched: str = ""
@@ -142,6 +148,7 @@ def _replaces_all(operation: Operation) -> bool:
 
 def explain(history: Sequence[Operation]) -> Verdict:
     """Does the model allow this history of one key?"""
+    history = [one for one in history if not (one.replies == [NO_TOTALS] and _may_lack_totals(one, history))]
     parts = [part for operation in history for part in _parts(operation, history)]
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
@@ -153,6 +160,23 @@ def explain(history: Sequence[Operation]) -> Verdict:
             if (other := _Search([*parts, again]).verdict()).unexplained is None:
                 return other
     return verdict
+
+
+def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
+    """May it be refused, and change nothing? Only if the key has had counters in a large collection, and one has grown
+    since the read, or the coordinator may not find the version that was read."""
+    read = write.follows
+    if read is None or write.decided or not write.paged:
+        return False
+    increments = [one for one in history if any(words[0] in ("HINCRBY", "ZINCRBY") for words in one.commands)]
+    if not any(_may_see(one, read) for one in increments):
+        return False
+    if write.disturbed or len(write.conflicts) > 1:
+        return True
+    if any(_may_see(one, write) and not must_see(one, read) for one in increments):
+        return True
+    writes = [one for one in history if one is not write and one.commands[0][0] not in READS]
+    return any(_may_see(one, read) and not must_see(one, write) for one in writes)
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:

@@ -67,6 +67,50 @@ def test_a_coordinator_that_cannot_fetch_the_total_refuses(commands: str) -> Non
     assert cluster.call(cluster.second, "wait 5000; HGET b:k a") == b"123"
 
 
+def stored(cluster: Cluster) -> list[object]:
+    """The context and value of the key, as each node reads it once the cluster is at rest."""
+    cluster.heal()
+    cluster.world.run(3_000)
+    return [cluster.call(node, "KV.GET b:k R 3") for node in cluster.nodes]
+
+
+@each_hash
+@pytest.mark.parametrize(("conflicts", "write"), [("siblings", "KV.PUT b:k text"), ("lww", "KV.DEL b:k")])
+@pytest.mark.parametrize("cause", ["grown", "cut off"])
+def test_a_refusal_changes_nothing_and_a_new_read_helps(commands: str, conflicts: str, write: str, cause: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    if cause == "cut off":
+        cluster.part(cluster.second, cluster.fallback)
+    context = read_context(cluster, commands)
+    if cause == "grown":
+        cluster.call(cluster.first, "HINCRBY b:k a 3")
+    before = cluster.call(cluster.first, "KV.GET b:k")
+    assert "read the key again" in str(cluster.call(cluster.second, f"{write} CTX {context}"))
+    assert stored(cluster) == [before] * len(cluster.nodes)
+    after = cluster.call(cluster.second, f"{write} CTX {cluster.context()}; GET b:k")
+    assert after == (b"text" if "PUT" in write else None)
+
+
+@each_hash
+def test_a_coordinator_that_is_cut_off_accepts_the_context_of_its_own_read(commands: str) -> None:
+    cluster = Cluster()
+    read_context(cluster, commands)
+    cluster.part(cluster.second, cluster.fallback)
+    context = read_context(cluster, "HINCRBY b:k a 3")
+    assert "read the key again" in str(cluster.call(cluster.second, f"KV.DEL b:k CTX {context}"))
+    assert isinstance(cluster.call(cluster.second, f"KV.DEL b:k CTX {cluster.context()}"), bytes)
+    stored(cluster)
+    assert cluster.call(cluster.first, "HGETALL b:k") == [b"a", b"3"]
+
+
+@each_hash
+def test_subtracting_what_was_read_keeps_the_increments_since(commands: str) -> None:
+    cluster = Cluster()
+    context = read_context(cluster, commands)
+    assert "HINCRBY" in str(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"))
+    assert cluster.call(cluster.second, "HINCRBY b:k a -120") == 3
+
+
 def test_the_context_of_a_deleted_hash_carries_its_resets() -> None:
     cluster = Cluster("w=1", "r=1")
     third = cluster.preference_list(b"k")[0][2]
