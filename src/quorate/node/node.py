@@ -503,7 +503,7 @@ class Node:
     def _make_indexes(self) -> None:
         decisions = self.ring_service.decisions
         self.indexes = IndexService(self.coordinator, self.replica, self.rings, decisions, self.on_disk_failed)
-        self.ring_service.on_ring.append(self.indexes.on_ring)
+        self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring]
 
     def _register_handlers(self) -> None:
         self._forwards_seen: OrderedDict[tuple[int, int], bool] = OrderedDict()

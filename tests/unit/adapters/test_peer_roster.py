@@ -93,6 +93,14 @@ def test_who_lingers_need_not_have_been_known_as_a_member() -> None:
     assert made.admits(MEMBERS[1])
 
 
+def test_a_guest_that_has_departed_lingers_under_its_own_id_only() -> None:
+    made = roster()
+    made.welcome(make_member(4))
+    made.welcome(msgspec.structs.replace(make_member(5), id="ab" * 16))
+    assert made.change(MEMBERS, gone(4, 5), [4, 5], [4, 5]) == [5]
+    assert made.admits(make_member(5))
+
+
 def test_a_member_that_was_exchanged_loses_its_place() -> None:
     made = roster()
     other = msgspec.structs.replace(MEMBERS[1], id="ab" * 16)

@@ -54,16 +54,14 @@ class Roster:
         self._highest = max(self._own_number, 0, *self.members, *(gone.number for gone in departed))
         self._guests = {}
         self._lingering = {
-            gone.number: before.get(gone.number) or _departed(gone)
+            gone.number: known if (known := before.get(gone.number)) and known.id == gone.id else _departed(gone)
             for gone in departed
             if gone.number in lingering and gone.number not in self.members
         }
         dropped = []
         for number, peer in before.items():
-            member = self.members.get(number)
+            member = self.members.get(number) or self._lingering.get(number)
             if member is not None and member.id == peer.id:
-                continue
-            if number in self._lingering:
                 continue
             if number in guests and self._is_newcomer(peer):
                 self._guests[number] = peer

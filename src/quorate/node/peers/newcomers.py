@@ -73,6 +73,12 @@ class Newcomers:
             self._dispatch.deliver(member, *introduction)
         self._introduce(member)
 
+    def on_ring(self) -> None:
+        """A newcomer may have joined and left in rings that this node has skipped. It still has to hand over."""
+        for gone in self._rings.view.ring.departed:
+            self._dispatch.newcomers.pop(gone.number, None)
+            self._introductions.pop(gone.number, None)
+
     def _refuses(self, member: int, message: Any, age_ms: float) -> bool:
         if isinstance(message, _HARMLESS):
             return False

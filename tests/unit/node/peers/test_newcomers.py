@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from quorate.core.membership.ring_consensus import Announcement, Ballot, Prepare, RingValue
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.ring.metadata import following, of_value
-from quorate.core.store import GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.ring.transition import Stage
+from quorate.core.store import GetRequest, GetResult, MembershipChange, PutRequest, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import member
 
@@ -75,3 +76,20 @@ def test_its_ring_is_believed_by_a_node_that_finds_nobody_else() -> None:
     cluster.kill(3)
     cluster.says(Announcement(cluster.forged()))
     assert NOBODY in cluster.nodes[1].view.names
+
+
+def test_one_that_has_joined_and_left_meanwhile_is_answered() -> None:
+    """Otherwise it could not hand over what it holds, and would never end."""
+    cluster = MembershipCluster(5)
+    cluster.in_haste = False
+    cluster.kill(5)
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(6).name))
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.abort(1)
+    cluster.run_until(lambda: not cluster.nodes[6].view.is_member, "the join is taken back")
+    cluster.come_back(5)
+    cluster.world.run(500)
+    assert cluster.linked(5, 6) and cluster.nodes[5].view.version == cluster.nodes[6].view.version
+    cluster.nodes[5].on_message(6, ForwardGet(0, 2_000, cluster.nodes[6].view.version, GetRequest(b"b", b"k")), 0.0)
+    cluster.world.run(100)
+    assert [to for sender, to, sent in cluster.sent if sender == 5 and isinstance(sent, ForwardReply)] == [6]
