@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.cells import SORTED_SET
+from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import EXCHANGE, PATCH, REMOVE, Change, keeps_lifetime
 
 TURNS_LEVEL: Final = 3
@@ -46,11 +46,11 @@ GRANTS_MAX: Final = 100_000
 
 
 def takes_turn(changes: tuple[Change, ...]) -> bool:
-    """True if these changes edit the old value, take it or a part of it, or compare with a score."""
+    """True if these changes edit the old value, take it or a part of it, compare with a score, or set its lifetime."""
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_lifetime(changes):
         return True
-    return bool(first.conditions) and first.name[:1] == SORTED_SET
+    return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
 
 
 class Grant:

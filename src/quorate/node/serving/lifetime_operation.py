@@ -135,7 +135,7 @@ class LifetimeOperation:
     def _change_cells(self) -> None:
         """A key with cells gets its lifetime in one event. Quorate 0.1 leaves out the string beside a counter."""
         request = self._request
-        self._release()  # The key's coordinator orders this write and moves.
+        self._release()  # The key's coordinator takes a turn of its own for this write.
         change = Change(ASSIGN, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
         def on_changed(result: PutResult | Failure) -> None:

@@ -75,7 +75,8 @@ class Turns:
             return TurnReply(number, _FENCED)  # It would refuse the write.
         now_ms = coordinator.ports.clock.monotonic_ms()
         asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
-        if now_ms < self.restarted_ms + HOLD_MS or not self._table.grants(asked, message.remaining_ms, now_ms):
+        may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(coordinator.view.other_numbers)
+        if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms):
             return TurnReply(number, _OUTBID)
         time = coordinator.storage.new_versions.time_after(self._table.expired_until)
         digest = self.digest_of(key)

@@ -21,7 +21,7 @@ def cluster() -> Cluster:
     return Cluster("conflicts=lww")
 
 
-def send(cluster: Cluster, node: int, line: str) -> Session:
+def send(cluster: MembershipCluster, node: int, line: str) -> Session:
     session = Session(server=RespServer(cluster.nodes[node], cluster.ports[node], cluster.ports[node]))
     session.connection.data_received(command(*line.split()))
     return session
@@ -218,6 +218,25 @@ def test_a_move_carries_each_acknowledged_lifetime(cluster: Cluster, change: str
             assert cluster.call(cluster.first, "TTL b:{k}to") == (ttl_s if reply else 500)
             seen.add(bool(reply))
     assert seen == {False, True}
+
+
+@pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
+def test_a_move_waits_for_the_lifetime_that_another_coordinator_gives_to_cells(cluster: Cluster, creation: str) -> None:
+    cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.second, Write)
+    cluster.world.at(50, let_go)
+    replies = race(cluster, (0, cluster.second, "EXPIRE b:{k} 100"), (20, cluster.first, "RENAME b:{k} b:{k}to"))
+    assert (replies, cluster.call(cluster.first, "TTL b:{k}to")) == ([1, b"OK"], 100)
+
+
+def test_a_single_node_grants_turns_right_after_a_restart() -> None:
+    cluster = MembershipCluster(1)
+    cluster.kill(1)
+    cluster.come_back(1)
+    session = send(cluster, 1, "APPEND b:k a")
+    cluster.world.run(HOLD_MS / 10)
+    assert session.replies() == [1]
 
 
 def test_changes_of_a_lifetime_do_not_starve_a_move(cluster: Cluster) -> None:
