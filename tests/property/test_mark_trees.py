@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import reduce
 from itertools import count
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,9 +17,10 @@ from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.missed_writes import replies_of
 from quorate.core.cells import EXPIRY, HASH, SORTED_SET, values
 from quorate.core.changes import ASSIGN, DELETE, Change
+from quorate.core.errors import CallerError
 from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.mark_trees import LARGE_TREES_KEPT_MS, TREES_MAX, trees_in
+from quorate.core.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
 from quorate.core.pages.members import PagedMembers
 from quorate.core.pages.merge import synced
 from quorate.core.pages.page_set import PageSet
@@ -146,9 +148,16 @@ def test_a_tree_of_resets_survives_a_put_that_covers_it_without_holding_it():
     assert shown(pages, reduce(lambda left, right: synced(pages, left, right), copies), 4) == [(b"0", b"5")]
 
 
-def test_the_trees_of_a_key_are_bounded():
+def test_the_trees_of_a_key_are_bounded_and_no_marks_crowd_its_record():
     pages, record = PageSet(), Record({}, [])
-    for number in range(TREES_MAX + 2):
+    for number in range(TREES_MAX):
         record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())
-    assert len(trees_in(record.cells)) == TREES_MAX and marks_in(record.cells)
-    assert len(trees_in(counted(pages, record, 2 * DELIVERY_MS).cells)) == TREES_MAX // 2
+    assert len(trees_in(record.cells)) == TREES_MAX and not marks_in(record.cells)
+    full = counted(pages, record, 1_000)
+    for changes in (DELETE, (Change(ASSIGN, EXPIRY, 5_000),)):
+        with pytest.raises(CallerError):
+            written(pages, full, changes, 2, 1_001, Rules())
+    removed = written(pages, full, changes_of(HASH, "remove", list(range(8)), 0), 2, 1_001, Rules())
+    assert not marks_in(removed.cells)
+    assert shown(pages, synced(pages, removed, counted(pages, full, 1_002, range(1))), 1_003) == [(b"0", b"5")]
+    assert len(trees_in(written(pages, full, DELETE, 2, 2 * DELIVERY_MS, Rules()).cells)) == MANY_TREES // 2 + 1

@@ -72,7 +72,7 @@ class Key:
 
     def put(self, record: Record, request: PutRequest, first: tuple[Record, Context] | None = None) -> Any:
         """What the put makes, or its refusal."""
-        found, sent = (record, self.actors[0], NO_PREVIOUS), first and (encode_record(first[0]), first[1])
+        found, sent = (record, self.actors[0], NO_PREVIOUS), first and (encode_record(first[0]), first[1], None)
         while True:
             try:
                 return PagedPuts(self.storage).coordinate(self.key, found, request, 0, self.last_write_wins, sent)

@@ -193,7 +193,8 @@ class Contested(_Reply, frozen=True, tag=56):
     others: Context
     """The sender's clock, the latest time of the competing versions, and the operations that ended with them."""
     held: Body = b""
-    """The record that the sender held before, if the write changes cells."""
+    """The record that the sender held before, if the write changes cells. For a put, from feature level 3: the sender's
+    clock and its trees with sums, if `others` lacks their marks (`core.pages.contests`)."""
 
 
 class Read(_Request, frozen=True, tag=3):

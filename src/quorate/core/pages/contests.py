@@ -2,6 +2,9 @@
 
 `core.quorum.second_round` needs the sums among the members, or the first event of each writer. Finding either takes a
 pass over the collection. The put is stored first, and only the reply waits for the steps of that pass.
+
+From feature level 3, a replica with many sums replies with the roots of its trees instead. The coordinator fetches
+them, and keeps them as the put's marks (`mark_trees`).
 """
 
 from __future__ import annotations
@@ -12,13 +15,16 @@ from typing import Final
 import msgspec
 
 from quorate.core.causality.cells import before_each
+from quorate.core.causality.version_vectors import end_of_block
+from quorate.core.cells import amount_in
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
-from quorate.core.pages import tree
-from quorate.core.pages.layout import can_be_paged, cells_in, paged_in
+from quorate.core.pages import mark_trees, tree
+from quorate.core.pages.layout import can_be_paged, cells_in, paged_in, with_order
 from quorate.core.pages.page_set import PageSet, Rows
 from quorate.core.pages.puts import sums_in, trees_of
 from quorate.core.quorum.second_round import Told
-from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Record
+from quorate.core.record import encode_record
+from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Paged, Record
 from quorate.core.steps import Divided
 from quorate.core.sums import marks_for
 
@@ -41,6 +47,32 @@ def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Tol
     """`found`: what `told` makes of `merged` without its pages."""
     trees, keeps_cells = [] if flags & FLAG_CHANGES_CELLS else trees_of(merged), bool(flags & FLAG_KEEPS_CELLS)
     return Contest(key, merged, keeps_cells, found[0]) if trees and (keeps_cells or sums_in(trees)) else found
+
+
+def told_by_trees(contest: Contest, level: int) -> Told | None:
+    """The reply with trees in place of the marks of their sums. None: it needs `telling`."""
+    trees = [with_order(top, tree.EMPTY) for top in trees_of(contest.merged) if sums_in([top])]
+    if level < 3 or contest.keeps_cells or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
+        return None
+    return contest.others, encode_record(Record(contest.merged.clock, [], tuple(trees)))
+
+
+def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
+    """A record whose merge removes the members that replicas have `told` of, and has their `copies` as marks."""
+    own = sent.siblings[0]
+    clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
+    return Record(clock, [], mark_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
+
+
+def has_assigned_members(record: Record) -> bool:
+    """True if a member is not a sum."""
+    for cell in record.cells:
+        if isinstance(cell.value, Paged):
+            if any(cells > sums for _, cells, sums in cell.value.writers):
+                return True
+        elif can_be_paged(cell.name) and amount_in(cell.value) is None:
+            return True
+    return False
 
 
 def _may_have_sums(rows: Rows) -> bool:

@@ -78,7 +78,8 @@ class Excerpt:
         self._now_ms = now_ms
         self._actor = actor
         self._rules = rules
-        self._mark_trees = mark_trees.trees_in(records[0].cells)
+        self._cells = records[0].cells
+        self._mark_trees = mark_trees.trees_in(self._cells)
         self._staying_marks, self._floor = mark_trees.without_old(self._mark_trees, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.cells, self._fanout) for record in records]
@@ -162,7 +163,8 @@ class Excerpt:
         return {} if found is None else layout.by_name(layout.cells_since(self._pages, found))
 
     def _is_kept_as_marks(self, top: Cell) -> bool:
-        return mark_trees.is_kept_as_marks(top, foreign_sums(top, self._actor), self._staying_marks, self._rules.level)
+        count = foreign_sums(top, self._actor)
+        return mark_trees.is_kept_as_marks(top, count, self._staying_marks, self._cells, self._rules.level)
 
     def _read(self, top: Cell, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
@@ -213,7 +215,7 @@ class Excerpt:
         return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
 
     def mark_trees_after(self, event: CellEvent, built_on: Record) -> Cells:
-        """Call it before the event's `result`, to which it may add a mark."""
+        """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
         if not event.merges:
             return ()
         event.seen_marks += self._floor
@@ -241,9 +243,8 @@ class Excerpt:
             if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.cells):
                 new.setdefault(mark.name[:1], {})[cell] = mark
         for moved in new.values():
-            more = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
-            if more is not None:
-                others, trees = [cell for cell in others if cell not in moved], more
+            trees = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
+            others = [cell for cell in others if cell not in moved]
         return others, trees
 
     def _has_removed(self, mark: Mark, after: Cells) -> bool:

@@ -23,12 +23,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import covers, end_of_block
 from quorate.core.cells import MARK, cells_of
+from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.marked_sums import as_marked, with_mark
 from quorate.core.pages import layout
@@ -39,8 +41,10 @@ from quorate.core.ranges import COUNT_MAX
 from quorate.core.record_types import Actor, Cell, Cells, Dot, Mark, MarkTree, Record, Sum, VersionVector
 from quorate.core.sums import DELIVERY_MS, MARKS_KEPT_MS, REPAIR_MS, mark_cells, marks_in, run_of
 
-TREES_MAX: Final = 64
-"""A key that has so many gets its further marks in the record."""
+MANY_TREES: Final = 64
+"""A key that has so many gets further marks in its record, until that has four times `marks_max`."""
+TREES_MAX: Final = 256
+"""A write that would keep another collection is refused. Merges and removals of single members may add more."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
 """The time in which all replicas have merged even very different copies."""
 
@@ -49,6 +53,11 @@ _PREFIX: Final = MARK + b"\xff" * 8
 _CHECKPOINTS: Final = b"c"
 _RESETS: Final = b"r"
 _REMOVALS: Final = b"m"
+_TOO_MANY_TREES: Final = (
+    f"this key keeps {TREES_MAX} earlier versions of its counters, so that concurrent increments count once. When all "
+    "replicas have been reachable for ten minutes, DEL or a write of a member drops those older than a minute; retry "
+    "then, or remove members with HDEL or ZREM"
+)
 
 
 def marks_max(fanout: int) -> int:
@@ -69,9 +78,19 @@ def without_trees(cells: Cells) -> Cells:
     return tuple([cell for cell in cells if type(cell.value) is not MarkTree]) if trees_in(cells) else cells
 
 
-def is_kept_as_marks(top: Cell, count: int, held: Cells, level: int) -> bool:
-    """True if a write that needs `count` marks for the tree `top` keeps it, beside the trees that are `held`."""
-    return level > 2 and len(held) < TREES_MAX and count > marks_max(paged_in(top).fanout)
+def is_kept_as_marks(top: Cell, count: int, held: Cells, cells: Cells, level: int) -> bool:
+    """True if a write that needs `count` marks for the tree `top` keeps it, beside the trees that are `held`.
+
+    `cells`: those of the record.
+    """
+    few = marks_max(paged_in(top).fanout)
+    return level > 2 and count > few and (len(held) < MANY_TREES or count + len(marks_in(cells)) > 4 * few)
+
+
+def require_room_for_trees(before: int, after: int) -> None:
+    """Raise `CallerError` if a write must not raise the number of a key's trees that far."""
+    if after > max(before, TREES_MAX):
+        raise CallerError(_TOO_MANY_TREES)
 
 
 def kept_as_marks(top: Cell, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Cell:
@@ -80,22 +99,38 @@ def kept_as_marks(top: Cell, seen: VersionVector, dot: Dot, time: int, reset: bo
     return Cell(name, *dot, time, MarkTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
+def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Cells:
+    """The marks of the put `dot` for all sums in the trees of other nodes' `copies`."""
+    found: dict[bytes, Cell] = {}
+    for copy in copies:
+        for top in copy.cells:
+            paged = paged_in(top)
+            seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
+            # One put may get several trees of a type, so its counter cannot name them.
+            name = _name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
+            found[name] = replace(kept_as_marks(top, seen, dot, time, True), name=name)
+    return _ordered(found.values())
+
+
 def with_new(held: Cells, new: Iterable[Cell], since: int) -> Cells:
-    """`new` trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on."""
+    """`new` trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on.
+
+    Raises `CallerError`.
+    """
     new = list(new)
     replaced = [_name(_kind(cell), _CHECKPOINTS, 0) for cell in new]
-    return _ordered([*[cell for cell in held if cell.name not in replaced or cell.time < since], *new])
+    trees = _ordered([*[cell for cell in held if cell.name not in replaced or cell.time < since], *new])
+    require_room_for_trees(len(held), len(trees))
+    return trees
 
 
-def with_removals(pages: PageSet, held: Cells, marks: list[Mark], dot: Dot, time: int, fanout: int) -> Cells | None:
-    """`held`, with these resets of members of one type in a tree of the actor. None: there is no room for one."""
+def with_removals(pages: PageSet, held: Cells, marks: list[Mark], dot: Dot, time: int, fanout: int) -> Cells:
+    """`held`, with these resets of members of one type in a tree of the actor."""
     kind = marks[0].name[:1]
     own = [cell for cell in held if cell.actor == dot[0] and cell.name.startswith(_PREFIX + kind + _REMOVALS)]
-    is_full = len(held) >= TREES_MAX
+    is_full = len(held) >= MANY_TREES
     # A tree that grew for ever could never be dropped.
     last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < CELLS_BYTES_MAX) else None
-    if last is None and is_full:
-        return None
     top, seen = (None, {}) if last is None else (_top(last), dict(_tree_in(last).seen))
     before = {} if top is None else layout.named(pages, top, sorted({mark.name for mark in marks}))
     after = dict(before)
@@ -126,7 +161,7 @@ def without_old(held: Cells, now_ms: int, in_touch_ms: int | None) -> tuple[Cell
         if not (
             (age_ms > MARKS_KEPT_MS and in_touch_ms >= REPAIR_MS)
             or (age_ms > LARGE_TREES_KEPT_MS and size_bytes > CELLS_BYTES_MAX)
-            or (age_ms > DELIVERY_MS and count > TREES_MAX // 2)
+            or (age_ms > DELIVERY_MS and count > MANY_TREES // 2)
         ):
             break
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(cell).tree.size_bytes, cell.time

@@ -63,11 +63,14 @@ def kept_as_marks(record: Record, kept: list[Cell], actor: Actor, level: int) ->
     """The trees that become marks (`mark_trees`) if `actor` removes all members but those that are `kept`."""
     held, left = mark_trees.trees_in(record.cells), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
-    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, level)]
+    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.cells, level)]
 
 
 def marks_after(record: Record, excerpt: Record, trees: list[Cell], replaced: VersionVector) -> Cells:
-    """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks."""
+    """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks.
+
+    Raises `CallerError`.
+    """
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(excerpt).time)
@@ -132,7 +135,7 @@ def stand_ins(record: Record, trees: Iterable[Cell], seen: VersionVector) -> lis
 def excerpt_of(record: Record, members: Iterable[Cell]) -> Record:
     """A paged `record` with these cells in place of all trees. Of two with one dot and name, the last counts."""
     places = {place_of(cell): cell for cell in members}
-    return _with_members(record, tuple([places[place] for place in sorted(places)]))
+    return with_members(record, tuple([places[place] for place in sorted(places)]))
 
 
 def unread(record: Record, seen: VersionVector) -> Record:
@@ -142,15 +145,16 @@ def unread(record: Record, seen: VersionVector) -> Record:
 
 def whole(pages: PageSet, excerpt: Record, trees: list[Cell], marks: Cells) -> Record:
     """The record with `trees` in place of the members of `excerpt`, and these trees of marks. Raises `PagesMissing`."""
-    record = _with_members(excerpt, (*marks, *trees))
+    record = with_members(excerpt, (*marks, *trees))
     is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
     return layout.unpaged(pages, record) if is_small else record
 
 
 def with_trees_of(excerpt: Record, record: Record) -> Record:
-    return _with_members(excerpt, (*mark_trees.trees_in(record.cells), *trees_of(record)))
+    return with_members(excerpt, (*mark_trees.trees_in(record.cells), *trees_of(record)))
 
 
-def _with_members(record: Record, members: Cells) -> Record:
+def with_members(record: Record, members: Cells) -> Record:
+    """`record` with these cells in place of its members and its trees of marks."""
     others = [cell for cell in mark_trees.without_trees(record.cells) if not can_be_paged(cell.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

@@ -24,6 +24,7 @@ from quorate.core.cells import EXPIRY
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.errors import CallerError, StorageError
 from quorate.core.pages.layout import CELL_BYTES, is_paged, paged_in
+from quorate.core.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.core.pages.puts import kept_as_marks, trees_of
 from quorate.core.pages.selections import foreign_sums
 from quorate.core.record import EMPTY_CONTEXT
@@ -182,6 +183,8 @@ class Claims:
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
                 as_marks = kept_as_marks(record, [], actor, self._coordinator.view.level)
+                held = len(trees_in(record.cells))
+                require_room_for_trees(held, held + len(as_marks))
                 for top in [top for top in trees_of(record) if top not in as_marks]:
                     paged = paged_in(top)
                     require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - CELL_BYTES)

@@ -8,7 +8,7 @@ from typing import Final
 from quorate.core.errors import StorageError
 from quorate.core.limits import CONTESTS_MAX
 from quorate.core.messages import Status
-from quorate.core.pages.contests import Contest, telling
+from quorate.core.pages.contests import Contest, telling, told_by_trees
 from quorate.core.pages.layout import roots_of
 from quorate.core.quorum.second_round import Told
 from quorate.node.peers.steps import pause, run
@@ -26,9 +26,11 @@ class Contests:
         self._store = store
         self._free = list(_HOLDERS)
 
-    def tell(self, contest: Contest, reply: Callable[[Told | Status], None]) -> None:
+    def tell(self, contest: Contest, level: int, reply: Callable[[Told | Status], None]) -> None:
         """A status is a refusal: the replica's copy must not count without what stands beside it."""
-        if self._free:
+        if (found := told_by_trees(contest, level)) is not None:
+            reply(found)
+        elif self._free:
             run(self._told(contest, self._free.pop()), reply)
         else:
             reply(Status.OVERLOADED)

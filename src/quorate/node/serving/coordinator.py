@@ -525,8 +525,8 @@ class Coordinator:
             if second is None or failure is not None:
                 self._put_caught_up(request, reply, failure or left_ms)
             else:
-                key, (body, told), w = second
-                self.begin_second_round(key, body, told, w, left_ms, request.strict, reply)
+                key, (body, told, reset), w = second
+                self.begin_second_round(key, body, told, w, left_ms, request.strict, reply, reset)
 
         select(self, error, ends_ms, again)
 
@@ -591,7 +591,15 @@ class Coordinator:
             self.storage.records.write(operation.key, operation.body, marker, False, done, operation, replaced)
 
     def begin_second_round(
-        self, key: bytes, body: bytes, told: Context, w: int, timeout_ms: int, strict: bool, reply: PutReply
+        self,
+        key: bytes,
+        body: bytes,
+        told: Context,
+        w: int,
+        timeout_ms: int,
+        strict: bool,
+        reply: PutReply,
+        reset: Record | None = None,
     ) -> None:
         """Begin the second round of a put (`core.quorum.second_round`)."""
         partition, name, own_key = split_storage_key(key)
@@ -617,7 +625,7 @@ class Coordinator:
             self.on_second_round(key, body, told)
         request = PutRequest(name, own_key, strict=strict)
         placement = bucket.placements[partition]
-        self._coordinate_put(request, or_unknown, bucket, placement, partition, w, timeout_ms, (body, told))
+        self._coordinate_put(request, or_unknown, bucket, placement, partition, w, timeout_ms, (body, told, reset))
 
     def _keep_as_fallback(self, operation: PutOperation, home: int, marker: int, synced: bool) -> None:
         """Commit a put that this node coordinates without being a replica: its own copy is a hint for `home`."""

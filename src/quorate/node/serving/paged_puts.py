@@ -36,7 +36,7 @@ class PagedPuts:
     ) -> Coordinated:
         """As `NewVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
         if first is not None:
-            return self._second_round(key, found, first[0], first[1], last_write_wins)
+            return self._second_round(key, found, first, last_write_wins)
         record = found[0]
         if record is None or not record.cells or not is_paged(record):
             return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins)
@@ -90,20 +90,23 @@ class PagedPuts:
         made, marks = made_by(ACTOR_MAX)
         return self._stored(pages, made, kept, marks)
 
-    def _second_round(
-        self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
-    ) -> Coordinated:
+    def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
         """The members that stay are those of writers whose members the first round has kept, and those that no replica
         has told of."""
+        body, told, reset = first
         versions, sent = self._new_versions, decode_record(body)
         here = found[0] or sent
-        if not is_paged(here) and not is_paged(sent):
+        paged = [one for one in (here, sent, reset) if one is not None and is_paged(one)]
+        if not paged:
             outcome = versions.second_round(key, found, body, told, last_write_wins)
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
-        pages, fanout = self._pages(key), layout.fanout_of(here if is_paged(here) else sent)
+        pages, fanout = self._pages(key), layout.fanout_of(paged[0])
+        if reset is not None:
+            here, sent = self._after(pages, here, reset), puts.with_members(sent, mark_trees.trees_in(sent.cells))
         record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
-        kept = puts.staying(pages, record, before_each(puts.stand_ins(sent, spared, {}), seen))
+        replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
+        kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
         members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
         body = encode_record(puts.excerpt_of(sent, members + puts.for_marks(pages, sent, spared, [], told.marks)))
         excerpt = puts.excerpt_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
@@ -116,6 +119,13 @@ class PagedPuts:
         return self._replacing(
             pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
         )
+
+    def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
+        """`record` with the marks of `reset`, and only the members that stay. The merge marks their sums."""
+        merged = self._store.synced(pages.key, record, reset)
+        members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
+        marks = mark_trees.synced_trees(record, Record({}, [], reset.cells), record.cells)
+        return puts.with_members(record, (*marks, *members))
 
     def _pages(self, key: bytes) -> PageSet:
         pages = self._store.of(key)

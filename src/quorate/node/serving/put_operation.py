@@ -11,10 +11,8 @@ acknowledged it, or here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import reduce
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from quorate.core.causality.dotted_version_vectors import join_contexts
 from quorate.core.envelope import digest_of
 from quorate.core.errors import Overloaded, StorageError
 from quorate.core.keyspace import split_storage_key
@@ -35,6 +33,7 @@ from quorate.core.messages import (
 )
 from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.core.store import Failure, PutResult
+from quorate.node.serving import second_rounds
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_plan import PutPlan, next_fallback, plan_again
 from quorate.node.serving.request_outcomes import RequestOutcomes
@@ -249,12 +248,12 @@ class PutOperation(PutTally):
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status
-        if (
-            status != _OK
-            and isinstance(message, Contested)
-            and self.coordinator.storage.pages.defers(member, message, 0.0, self.key, message.held)
-        ):
-            return
+        if status != _OK and isinstance(message, Contested) and message.held:
+            if self.on_contested is None:
+                # The reply counts now. Otherwise a fallback could take its place, and leave the collection standing.
+                second_rounds.prefetch(self.coordinator, self.key, member, message)
+            elif self.coordinator.storage.pages.defers(member, message, 0.0, self.key, message.held):
+                return
         if self.witnesses is not None and status in (_OK, _CONTESTED, _UNCERTAIN):
             self.witnesses.on_stored(member, status != _UNCERTAIN)
         if status == _OK:
@@ -424,12 +423,10 @@ class PutOperation(PutTally):
         self._close()
         if self.on_contested is not None:
             self.on_contested(self.contested)
-        elif left_ms > 0:
-            told = reduce(join_contexts, [message.others for message in self.contested])
-            coordinator.begin_second_round(self.key, body, told, self.needed, left_ms, self.strict, self.reply)
         else:
-            text = "the write is stored, and there was no time left to replace what was there"
-            self.reply(coordinator.load.put_failed(Failure("unknown", text)))
+            second_rounds.begin(
+                coordinator, self.key, body, self.contested, self.needed, left_ms, self.strict, self.reply
+            )
 
     def _left_ms(self) -> int:
         return int(self.timeout_ms - (self.coordinator.ports.clock.monotonic_ms() - self.outcomes.started_ms))

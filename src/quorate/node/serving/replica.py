@@ -199,7 +199,7 @@ class Replica:
         if not durable:
             self._send(member, WriteReply(number, _FENCED))
         elif isinstance(found, Contest):
-            self._contests.tell(found, partial(self._tell, member, number, status))
+            self._contests.tell(found, self._view.level, partial(self._tell, member, number, status))
         else:
             self._tell(member, number, status, found)
 

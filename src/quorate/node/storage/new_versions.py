@@ -62,8 +62,9 @@ Coordinated = tuple[PutResult, bytes, int, int, bool]
 """What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
 and whether its one event is to replace everything that others hold."""
 
-FirstRound = tuple[bytes, Context]
-"""What a put sent in its first round, and what nodes hold beside it (`core.quorum.second_round`)."""
+FirstRound = tuple[bytes, Context, Record | None]
+"""What a put sent in its first round, what nodes hold beside it (`core.quorum.second_round`), and the reset of their
+large collections (`core.pages.contests.reset_of`)."""
 
 _COUNTER_MAX: Final = 1 << 62
 """Above this, an actor's events may not have numbers enough."""

@@ -1,0 +1,77 @@
+"""Between the two rounds of a put (`core.quorum.second_round`): joins what the replicas have reported, and fetches the
+trees that become its marks (`core.pages.contests`).
+
+The put is stored by then, so each failure is "unknown".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import reduce
+from typing import TYPE_CHECKING, Final
+
+from quorate.core.causality.dotted_version_vectors import join_contexts
+from quorate.core.errors import PeerError
+from quorate.core.messages import Contested
+from quorate.core.pages.contests import has_assigned_members, reset_of
+from quorate.core.pages.layout import roots_of
+from quorate.core.record import Record, decode_record, encode_record, record_of_peer
+from quorate.core.record_types import Paged
+from quorate.core.store import Failure, PutResult
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+_TOO_LATE: Final = "the write is stored, and there was no time left to replace what was there"
+_NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
+_BESIDE_MEMBERS: Final = "an earlier attempt is stored beside a collection, which may be newer; read the key"
+
+
+def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Contested) -> None:
+    """Begin to fetch the trees in `message`. Its sender may be a fallback, which `begin` would not ask.
+
+    Raises `PeerError`.
+    """
+    copy = record_of_peer(message.held)
+    if not copy.cells or not all(isinstance(cell.value, Paged) for cell in copy.cells):
+        raise PeerError("a peer contested a put with a record that has more than trees")
+    coordinator.storage.pages.fetch(key, roots_of(copy.cells), member, lambda fetched: None)
+
+
+def begin(
+    coordinator: Coordinator,
+    key: bytes,
+    body: bytes,
+    contested: list[Contested],
+    w: int,
+    left_ms: int,
+    strict: bool,
+    reply: Callable[[PutResult | Failure], None],
+) -> None:
+    """Begin the second round of the put that has sent `body`, as soon as this node has the pages for it."""
+    told, clock = reduce(join_contexts, [message.others for message in contested]), coordinator.ports.clock
+    copies = [decode_record(message.held) for message in contested if message.held]
+    ends_ms, waiting = clock.monotonic_ms() + left_ms, [reply]
+
+    def fail(text: str) -> None:
+        if waiting:
+            waiting.pop()(coordinator.load.put_failed(Failure("unknown", text)))
+
+    def go_on(reset: Record | None, rest_ms: int) -> None:
+        if rest_ms <= 0:
+            fail(_TOO_LATE)
+        elif waiting:
+            coordinator.begin_second_round(key, body, told, w, rest_ms, strict, waiting.pop(), reset)
+
+    if not copies or left_ms <= 0:
+        go_on(None, left_ms)
+        return
+    sent = decode_record(body)
+    if has_assigned_members(sent):  # Only a retry sends members. It spares these, but the reset would remove them.
+        fail(_BESIDE_MEMBERS)
+        return
+    reset = reset_of(sent, told, copies)
+    coordinator.ports.scheduler.call_later(left_ms, lambda: fail(_TOO_LATE))
+    coordinator.storage.pages.fetched(0, key, encode_record(reset)).start(
+        lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED)
+    )
