@@ -547,7 +547,8 @@ class Node:
             messages.ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions)
+        has_moves = self.coordinator.claims.awaits_release
+        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions, has_moves)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)

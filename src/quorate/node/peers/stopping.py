@@ -28,7 +28,17 @@ AVOIDED_MS: Final = 5_000
 class OrderlyStop:
     """Both sides, for one node."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, load: Load, introductions: Introductions) -> None:
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        introductions: Introductions,
+        has_moves: Callable[[], bool],
+    ) -> None:
+        """`has_moves()`: a RENAME or SMOVE has yet to release its claim here."""
+        self._has_moves = has_moves
         self._introductions = introductions
         self._ports = ports
         self._view = view
@@ -49,7 +59,7 @@ class OrderlyStop:
         ]
         await answers(peers, told, Probe, PATIENCE_MS)
         ends_ms = clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(told)
-        while self._load.in_flight and clock.monotonic_ms() < ends_ms:
+        while (self._load.in_flight or self._has_moves()) and clock.monotonic_ms() < ends_ms:
             await pause(self._ports, LOOK_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:

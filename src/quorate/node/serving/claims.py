@@ -16,6 +16,7 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -23,6 +24,8 @@ from msgspec.structs import replace
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.errors import CallerError, StorageError
+from quorate.core.keyspace import storage_key
+from quorate.core.messages import ForwardPut
 from quorate.core.pages.layout import CELL_BYTES, is_paged, paged_in
 from quorate.core.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.core.pages.puts import kept_as_marks, trees_of
@@ -31,6 +34,7 @@ from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
 from quorate.core.turns import MOVE, TURNS_LEVEL
+from quorate.node.peers.gather import Answers, ask
 from quorate.node.serving.turns import Turn
 
 if TYPE_CHECKING:
@@ -96,7 +100,13 @@ class Claims:
         self._claims: dict[bytes, _Claim] = {}
         """The oldest first."""
 
-    def asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
+    def following_up(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
+        """The `reply` for a request with changes, at the node that it comes from."""
+        if may_wait(request):
+            return self._asking_again(request, timeout_ms, reply)
+        return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
+
+    def _asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
         """A `reply` that repeats the request while it has to wait."""
         ports = self._coordinator.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
@@ -115,6 +125,32 @@ class Claims:
                 reply(result)
 
         return on_result
+
+    def _releasing_anywhere(self, request: PutRequest, reply: _Reply) -> _Reply:
+        """A `reply` for a release. The key's coordinator may have changed since the claim, whose turn still holds."""
+        coordinator, view = self._coordinator, self._coordinator.view
+
+        def on_answers(answers: Answers) -> None:
+            reply(_YES if any(answer.result == _YES for answer in answers.values()) else _NO)
+
+        def on_result(result: PutResult | Failure) -> None:
+            bucket = view.bucket(request.bucket)
+            if result != _NO or view.level < TURNS_LEVEL or bucket.serialised:
+                reply(result)
+                return
+            partition, placement = coordinator.place(bucket, request.bucket, request.key)
+            key = storage_key(partition, request.bucket, request.key)
+            if key in self._claims and self._claims[key].token == request.changes[0].value:
+                self.intercepts(key, request, bucket.w, TURN_MS, reply)
+            else:
+                release = partial(ForwardPut, remaining_ms=TURN_MS, ring_version=view.version, request=request)
+                ask(coordinator.peers, placement.others, release, TURN_MS, on_answers)
+
+        return on_result
+
+    def awaits_release(self) -> bool:
+        newest = next(reversed(self._claims.values()), None)
+        return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + HOLD_MS
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> bool:
         """True if `request`, which has changes, is answered here."""

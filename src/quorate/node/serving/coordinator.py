@@ -44,7 +44,7 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeat_reads, repeats
 from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.cell_operation import CellOperation
-from quorate.node.serving.claims import Claims, may_wait, needs_one_coordinator
+from quorate.node.serving.claims import Claims, needs_one_coordinator
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
 from quorate.node.serving.forward import ForwardOperation
@@ -324,8 +324,8 @@ class Coordinator:
         may_be_lone = w == 1 and bool(self.view.other_numbers) and not bucket.serialised
         if may_be_lone and self.lone_writes.delays(request, reply, remaining_ms > 0, caught_up, timeout_ms):
             return
-        if request.changes and not remaining_ms and may_wait(request):
-            reply = self.claims.asking_again(request, timeout_ms, reply)
+        if changes and not remaining_ms:
+            reply = self.claims.following_up(request, timeout_ms, reply)
         partition, placement = self.place(bucket, name, key)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (

@@ -239,6 +239,26 @@ def test_a_single_node_grants_turns_right_after_a_restart() -> None:
     assert session.replies() == [1]
 
 
+@pytest.mark.parametrize("event", ["stops", "returns"])
+def test_a_move_succeeds_while_its_coordinator_changes(cluster: Cluster, event: str) -> None:
+    first = cluster.first
+
+    def stop() -> None:
+        cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+
+    for node in (cluster.second, cluster.fallback):
+        for delay_ms in range(8, 28, 3):
+            cluster.call(node, "SET b:{k} a; wait 10")
+            if event == "returns":
+                cluster.kill(first)
+            cluster.world.at(delay_ms, stop if event == "stops" else lambda: cluster.join(first))
+            assert race(cluster, (10, node, "RENAME b:{k} b:{k}to")) == [b"OK"]
+            if event == "stops":
+                assert not cluster.ports[first].alive
+                cluster.join(first)
+            cluster.world.run(1_000)
+
+
 def test_changes_of_a_lifetime_do_not_starve_a_move(cluster: Cluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
