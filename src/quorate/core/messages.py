@@ -63,7 +63,7 @@ from quorate.core.ranges import (
     WaitMs,
 )
 from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
 from quorate.core.transaction_traces import Traces
 
 
@@ -255,6 +255,12 @@ class ForwardGet(_Request, frozen=True, tag=5):
 
 class ForwardPut(_Request, frozen=True, tag=6):
     request: PutRequest
+
+
+class ForwardLifetime(_Request, frozen=True, tag=223):
+    """From a region that does not store the key. A `GetResult` has the values as they were. From feature level 3."""
+
+    request: LifetimeRequest
 
 
 class ForwardReply(_Message, frozen=True, tag=7):
@@ -880,6 +886,7 @@ Message = (
     | WriteBatchReply
     | ForwardGet
     | ForwardPut
+    | ForwardLifetime
     | ForwardReply
     | Scan
     | ScanReply

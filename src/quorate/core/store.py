@@ -133,14 +133,14 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Change when the values of a key expire, and nothing else: a value that is put meanwhile stands as it was put."""
 
-    bucket: bytes
-    key: bytes
-    expiry_ms: int = 0
+    bucket: Bucket
+    key: Key
+    expiry_ms: Count = 0
     """Unix milliseconds; 0: never."""
-    timeout_ms: int = 0
+    timeout_ms: WaitMs = 0
     strings_only: bool = False
     """A collection keeps the lifetime that it has; it is in the result."""
-    conditions: int = ALWAYS
+    conditions: Small = ALWAYS
     """Of `core.changes`, on the present lifetime. Only in a bucket without conflicts."""
 
 

@@ -78,6 +78,7 @@ from quorate.node.ring.service import RingService
 from quorate.node.ring.vacant_buckets import VacantBuckets
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.get_operation import GetReply
+from quorate.node.serving.lifetime_forward import serve_forwarded
 from quorate.node.serving.live_listing import list_page
 from quorate.node.serving.put_operation import PutReply
 from quorate.node.serving.replica import Replica
@@ -534,6 +535,7 @@ class Node:
             messages.Scan: replica.on_scan,
             messages.ForwardGet: self._on_forward,
             messages.ForwardPut: self._on_forward,
+            messages.ForwardLifetime: self._on_forward,
             **self.ring_service.handlers(on_reply),
             messages.HoldsAsk: self.held_keys.on_holds_ask,
             messages.HoldsReply: on_reply,
@@ -554,7 +556,9 @@ class Node:
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
-    def _on_forward(self, member: int, message: messages.ForwardGet | messages.ForwardPut, age_ms: float) -> None:
+    def _on_forward(
+        self, member: int, message: messages.ForwardGet | messages.ForwardPut | messages.ForwardLifetime, age_ms: float
+    ) -> None:
         remaining_ms = int(message.remaining_ms - age_ms)
         if remaining_ms <= 0:
             self.ports.count("expired_requests_dropped")
@@ -567,7 +571,7 @@ class Node:
             if not self.coordinator.place(view.bucket(request.bucket), request.bucket, request.key)[1].coordinates:
                 send(member, messages.ForwardReply(number, Failure("stale", "the ring has moved on")))
                 return
-        if isinstance(request, PutRequest) and not self._first_of(member, number):
+        if not isinstance(request, GetRequest) and not self._first_of(member, number):
             # A copy of a forward that was judged already. To do now what was refused then would make the refusal, which
             # the client may have by now, a lie.
             self.ports.count("forwards_repeated")
@@ -583,8 +587,10 @@ class Node:
 
         if isinstance(request, GetRequest):
             self.coordinator.get(request, reply, remaining_ms)
-        else:
+        elif isinstance(request, PutRequest):
             self.coordinator.put(request, reply, remaining_ms)
+        else:
+            serve_forwarded(self.coordinator, request, remaining_ms, reply)
 
     def _first_of(self, member: int, number: int) -> bool:
         """Is this the first forwarded put with this number from `member`, as far as the bounded memory goes?"""

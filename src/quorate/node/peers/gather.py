@@ -26,6 +26,7 @@ from quorate.core.messages import (
     FeedReply,
     FillKeys,
     ForwardGet,
+    ForwardLifetime,
     ForwardPut,
     ForwardReply,
     HintedRead,
@@ -107,6 +108,7 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     ReachableAsk: (ReachableReply,),
     TracesAsk: (TracesReply,),
     ForwardGet: (ForwardReply,),
+    ForwardLifetime: (ForwardReply,),
     ForwardPut: (ForwardReply,),
 }
 """Question → what answers it."""

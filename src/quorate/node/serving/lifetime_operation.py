@@ -4,8 +4,8 @@ Three parts that exist already: a get, `change_lifetime` of the records' algebra
 version is made, what a client puts between the read and the write stands afterwards on every replica, whichever of the
 two arrives first.
 
-Any node does this itself: it needs no actor, so there is no reason to hand it to a replica. One that is none keeps no
-copy either. It holds a turn meanwhile (`core.turns`), so a move of the key copies the new lifetime, or is over.
+Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy. It
+holds a turn meanwhile (`core.turns`), so a move of the key copies the new lifetime, or is over.
 
 Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
 replica applies to what it holds, which a replica that lags applies to another value.
@@ -29,6 +29,7 @@ from quorate.core.record import decode_record, encode_record
 from quorate.core.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 from quorate.core.turns import LIFETIME, TURNS_LEVEL
 from quorate.node.serving.get_operation import GetOperation
+from quorate.node.serving.lifetime_forward import LifetimeForward
 from quorate.node.serving.put_operation import PutOperation
 from quorate.node.serving.put_plan import plan_record
 from quorate.node.serving.turns import OVERTAKEN, Turn
@@ -67,11 +68,13 @@ class LifetimeOperation:
         if coordinator.view.is_retired(key):
             coordinator.change_lifetime(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
-        if coordinator.view.level < TURNS_LEVEL or not coordinator.view.is_near(placement.replicas[0]):
-            self._read(key)  # A turn from another region would take much of the time limit.
-            return
-        self._turn = Turn(coordinator, key, LIFETIME)
-        self._turn.take(self._left_ms(), lambda: self._read(key))
+        if coordinator.view.level < TURNS_LEVEL:
+            self._read(key)
+        elif coordinator.view.is_near(placement.replicas[0]):
+            self._turn = Turn(coordinator, key, LIFETIME)
+            self._turn.take(self._left_ms(), lambda: self._read(key))
+        else:
+            LifetimeForward(coordinator, request, placement.replicas, self._reply).start(self._left_ms())
 
     def _read(self, key: bytes) -> None:
         coordinator, turn = self._coordinator, self._turn
