@@ -47,6 +47,8 @@ TREES_MAX: Final = 256
 """A write that would keep another collection is refused. Merges and removals of single members may add more."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
 """The time in which all replicas have merged even very different copies."""
+_CATCH_UP_MS: Final = 600_000
+"""The time that a replica gets after its return, before a key with many trees drops those that it may have missed."""
 
 _PREFIX: Final = MARK + b"\xff" * 8
 """Sorts after the names of all other marks. The type, the purpose and the counter of the first event follow."""
@@ -160,8 +162,8 @@ def without_old(held: Cells, now_ms: int, in_touch_ms: int | None) -> tuple[Cell
         age_ms = now_ms - (cell.time >> LOGICAL_BITS)
         if not (
             (age_ms > MARKS_KEPT_MS and in_touch_ms >= REPAIR_MS)
-            or (age_ms > LARGE_TREES_KEPT_MS and size_bytes > CELLS_BYTES_MAX)
-            or (age_ms > DELIVERY_MS and count > MANY_TREES // 2)
+            or (min(age_ms, in_touch_ms) > LARGE_TREES_KEPT_MS and size_bytes > CELLS_BYTES_MAX)
+            or (age_ms > DELIVERY_MS and in_touch_ms >= min(age_ms, _CATCH_UP_MS) and count > MANY_TREES // 2)
         ):
             break
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(cell).tree.size_bytes, cell.time
