@@ -263,7 +263,9 @@ def test_a_delete_with_an_old_context_and_its_retry_work_in_steps(conflicts: Con
 
 def test_the_context_of_a_replaced_retry_covers_no_member_of_any_writer():
     cluster = cluster_of("siblings")
-    delete = PutRequest(b"b", b"k", delete=True, operation=7)
+    put = coordinated(cluster, 1, PutRequest(b"b", b"k", b"value"))
+    assert isinstance(put, PutResult)
+    delete = PutRequest(b"b", b"k", delete=True, context=put.context, operation=7)
     assert isinstance(coordinated(cluster, 1, delete), PutResult)
     for node in (1, 2, 3):
         changes = tuple([Change(ASSIGN, HASH + b"%d-%d" % (node, number), b"v") for number in range(20)])

@@ -16,7 +16,6 @@ import msgspec
 
 from quorate.core.causality.cells import before_each
 from quorate.core.causality.version_vectors import end_of_block
-from quorate.core.cells import amount_in
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.core.pages import mark_trees, tree
 from quorate.core.pages.layout import can_be_paged, cells_in, paged_in, with_order
@@ -24,7 +23,7 @@ from quorate.core.pages.page_set import PageSet, Rows
 from quorate.core.pages.puts import sums_in, trees_of
 from quorate.core.quorum.second_round import Told
 from quorate.core.record import encode_record
-from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Paged, Record
+from quorate.core.record_types import CONTEXT_MARKS_MAX, Context, Record
 from quorate.core.steps import Divided
 from quorate.core.sums import marks_for
 
@@ -62,17 +61,6 @@ def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], mark_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
-
-
-def has_assigned_members(record: Record) -> bool:
-    """True if a member is not a sum."""
-    for cell in record.cells:
-        if isinstance(cell.value, Paged):
-            if any(cells > sums for _, cells, sums in cell.value.writers):
-                return True
-        elif can_be_paged(cell.name) and amount_in(cell.value) is None:
-            return True
-    return False
 
 
 def _may_have_sums(rows: Rows) -> bool:

@@ -17,7 +17,8 @@ them so, the coordinator sends the put once more, before it answers the client (
 - *Nothing new*, if its event has been replaced here meanwhile, by something that is later than all that it was told of:
   what the put had to replace is marked as replaced. If that something is earlier, the put is done once more. So is
   a put that has lost by its time to a value that it has to replace, even if cells were changed since.
-- *Nothing at all*, if somebody has replaced or deleted another attempt at it. Its outcome is unknown.
+- *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node holds one beside cells,
+  which may be newer. Its outcome is unknown.
 
 It never speaks for another put. That one may have been acknowledged and replaced in the meantime, elsewhere.
 
@@ -43,12 +44,14 @@ costs nothing. Rejected: reading before each put without a context (a round trip
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from quorate.core.causality.cells import before_each
-from quorate.core.causality.dotted_version_vectors import context_of, has_ended, latest_of
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation, latest_of
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
-from quorate.core.record import Context, Record, Sibling, VersionVector
+from quorate.core.record import Context, Record, Sibling, VersionVector, decode_record
 from quorate.core.record_types import CONTEXT_MARKS_MAX
 from quorate.core.sums import marks_for, marks_in
 
@@ -88,4 +91,10 @@ def told(
     if flags & FLAG_KEEPS_CELLS:
         merged = Record(before_each(merged.cells, merged.clock), merged.siblings)
     others = beside(own.siblings[0], merged, last_write_wins, known) if len(own.siblings) == 1 else None
-    return None if others is None else (others, b"")
+    if others is None:
+        return None
+    operation = own.siblings[0].operation
+    is_retry = operation in own.siblings[0].ended
+    if is_retry and has_names(merged.cells) and has_operation(decode_record(held), operation) is not None:
+        others = replace(others, ended=latest_of((*others.ended, operation)))
+    return others, b""

@@ -5,17 +5,22 @@ other replicas hold, in every region. If it cannot reach enough of them, the out
 
 The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
 accepted, and every write that such a retry could undo is concurrent with the call.
+
+A write of cells leaves the value or tombstone before it in place. So cells beside an earlier attempt may be newer
+writes, which must stay, or older ones that it had missed, which must go. That outcome is unknown too.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from quorate.core.causality.dotted_version_vectors import has_ended
+from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
-from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, shows
+from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.core.pages.puts import unread
-from quorate.core.record import encode_record
+from quorate.core.record import Record, encode_record
 from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
 from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult, put_context
@@ -27,6 +32,9 @@ if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
+BESIDE_CELLS: Final = (
+    "an earlier attempt is stored beside a counter or collection, which may be older or newer; read the key"
+)
 _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
@@ -54,6 +62,8 @@ def judge(
         seen = {} if request.context is None else request.context.clock
         result = PutResult(put_context(unread(record, seen), seen, None, key_hash(key)), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
+    if record is not None and _stands_beside_cells(record, request):
+        return Failure("unknown", BESIDE_CELLS)
     if not request.repeated or shows(record, request.operation):
         return None
     if not is_within_call(request) and _is_cut_off(coordinator, placement, request):
@@ -62,6 +72,13 @@ def judge(
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     return None
+
+
+def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
+    """True if `record` holds an earlier attempt at `request`, and cells that a repeat would remove."""
+    if request.context is not None or not has_names(record.cells) or has_ended(record, request.operation):
+        return False
+    return done_before(record, request) is not None
 
 
 def is_within_call(request: PutRequest) -> bool:

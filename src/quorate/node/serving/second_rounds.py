@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.core.causality.dotted_version_vectors import join_contexts
 from quorate.core.errors import PeerError
 from quorate.core.messages import Contested
-from quorate.core.pages.contests import has_assigned_members, reset_of
+from quorate.core.pages.contests import reset_of
 from quorate.core.pages.layout import roots_of
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
 from quorate.core.record_types import Paged
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 _TOO_LATE: Final = "the write is stored, and there was no time left to replace what was there"
 _NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
-_BESIDE_MEMBERS: Final = "an earlier attempt is stored beside a collection, which may be newer; read the key"
 
 
 def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Contested) -> None:
@@ -66,11 +65,7 @@ def begin(
     if not copies or left_ms <= 0:
         go_on(None, left_ms)
         return
-    sent = decode_record(body)
-    if has_assigned_members(sent):  # Only a retry sends members. It spares these, but the reset would remove them.
-        fail(_BESIDE_MEMBERS)
-        return
-    reset = reset_of(sent, told, copies)
+    reset = reset_of(decode_record(body), told, copies)
     coordinator.ports.scheduler.call_later(left_ms, lambda: fail(_TOO_LATE))
     coordinator.storage.pages.fetched(0, key, encode_record(reset)).start(
         lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED)

@@ -122,7 +122,7 @@ def test_the_different_trees_of_two_replicas_both_become_marks():
 
 
 @pytest.mark.parametrize("assigned", [False, True])
-def test_without_the_pages_the_outcome_is_unknown_and_a_retry_resets_all_or_nothing(assigned: bool):
+def test_without_the_pages_the_outcome_is_unknown_and_only_a_new_write_resets(assigned: bool):
     cluster, first, _, third = missed()
     if assigned:
         do(cluster, first, "ZADD 1 plain")
@@ -135,8 +135,10 @@ def test_without_the_pages_the_outcome_is_unknown_and_a_retry_resets_all_or_noth
     settle(cluster)
     assert do(cluster, third, "ZCOUNT 50 50") == SIZE
     again = coordinated(cluster, third, replace(DELETE, repeated=True, age_ms=40_000))
-    assert (again.kind if isinstance(again, Failure) else "done") == ("unknown" if assigned else "done")
-    assert (do(cluster, first, "ZCARD"), most_marks(cluster)) == (SIZE + 1 if assigned else 0, 0)
+    assert isinstance(again, Failure) and again.kind == "unknown"
+    assert do(cluster, first, "ZCARD") == SIZE + assigned
+    assert isinstance(coordinated(cluster, third, replace(DELETE, operation=DELETE.operation + 1)), PutResult)
+    assert (do(cluster, first, "ZCARD"), most_marks(cluster)) == (0, 0)
 
 
 def test_a_fallback_resets_the_counters_that_another_fallback_holds():
