@@ -224,6 +224,33 @@ def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> 
     assert not allowed("siblings", [puts[0], "2 3-8: SET b → 'OK'", f"2 4-5: {both}"]), "all replicas held the first"
 
 
+@pytest.mark.parametrize(
+    ("conflicts", "write", "rows"),
+    [
+        ("siblings", "KV.PUT b", "[('a', '', 0), ('b', '', 0)]"),
+        ("siblings", "KV.DEL", "[('a', '', 0)]"),
+        ("lww", "KV.PUT b", "[('a', '', 0)]"),
+        ("lww", "KV.DEL", "[('a', '', 0)]"),
+    ],
+)
+def test_a_put_outlives_a_context_that_covers_it_only_until_it_is_answered(
+    conflicts: str, write: str, rows: str
+) -> None:
+    rest = ["1 2-3: KV.GET @1 → [('a', '', 0)]", f"1 5-8: {write} CTX @1 → 'OK'", f"2 20-21: KV.GET → {rows}"]
+    assert allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
+    assert not allowed(conflicts, ["1 1-4: SET a → 'OK'", *rest])
+    assert not allowed("none", ["1 1-6: SET a → 'OK'", *rest])
+
+
+def test_a_put_that_returns_beside_a_write_with_a_context_counts_each_increment_once() -> None:
+    raced = [
+        *("1 1-3: INCRBY 5 → 5", "1 2-8: SET 100 → 'OK'", "1 4-5: KV.GET @1 → [('105', 'application/json', 0)]"),
+        *("1 6-10: KV.PUT b CTX @1 → 'OK'", "1 11-12: INCRBY 20 → ?"),
+    ]
+    last = "2 20-21: KV.GET → [('b', '', 0), ('{}', 'application/json', 0)]"
+    assert [number for number in (105, 120, 125, 220) if allowed("siblings", [*raced, last.format(number)])] == [120]
+
+
 def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answered() -> None:
     puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
     one = "KV.GET → [('b', '', 0)]"

@@ -153,7 +153,7 @@ def explain(history: Sequence[Operation]) -> Verdict:
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
-    # A put that is not answered yet can return after a DEL or an edit: its second round writes it again.
+    # A put that is not answered yet can return after a write that replaced it: its second round writes it again.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_return(put, parts):
             again = replace(put, follows=put, name=object())
@@ -180,14 +180,20 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
-    """Is it a put without a context, during which the string was edited, or a DEL removed something?"""
+    """Is it a put without a context, during which another write may have read and replaced its value?"""
     words = put.commands[0]
     if put.decided or words[0] not in ("SET", "KV.PUT") or "CTX" in words or put.keeps_lifetime:
         return False
     if put.known and put.replies != ["OK"]:
         return False
-    others = [one for one in history if one.keeps_lifetime or (one.commands[0][0] == "DEL" and one.replies == [1])]
+    others = [one for one in history if _replaces_what_it_read(one)]
     return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in others)
+
+
+def _replaces_what_it_read(write: Operation) -> bool:
+    """Is it an edit of a string, a write with a context, or a DEL that removed something?"""
+    words = write.commands[0]
+    return write.keeps_lifetime or "CTX" in words or (words[0] == "DEL" and write.replies == [1])
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
