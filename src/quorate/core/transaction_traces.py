@@ -37,6 +37,8 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     """By stored bucket."""
     all_before: Count = 0
     """Every bucket generation with a lower id may have any trace."""
+    emptied: Count = 0
+    """In a reply: the node had lost its disk by this ring version (`node.ring.emptied_check`). 0: not emptied."""
 
 
 def trace_left_by(pending: Pending, key: bytes) -> int:

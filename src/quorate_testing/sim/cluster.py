@@ -72,6 +72,8 @@ class Machine:
         """Its disk was wiped, and its votes with it; nobody has looked since whether it recovers them."""
         self.votes_lost = False
         """It may have forgotten what it has accepted or promised as a replica of keys without conflicts."""
+        self.emptied = False
+        """Its disk was wiped, and it has not been seen to drop its note of that since."""
         self.set_back = False
         """Its disk was set back to an older state: it may hold what was deleted and collected since."""
         self.held = False
@@ -92,6 +94,11 @@ class Machine:
     def serves(self) -> bool:
         """Does its process take requests, writes too?"""
         return self.ready and self.node is not None and not self.node.fence.reason
+
+    def is_emptied(self) -> bool:
+        if self.emptied and self.up and self.ready and self.node is not None:
+            self.emptied = bool(self.node.storage.emptied.version)
+        return self.emptied
 
     @property
     def broken(self) -> bool:
@@ -305,7 +312,7 @@ class Cluster:
         machine = self.machines[number]
         self._end(machine, silently=False)
         machine.lost_us = self.loop.now_us
-        machine.forgetful = machine.votes_lost = True
+        machine.forgetful = machine.emptied = machine.votes_lost = True
         self.rings.forget(number)
         machine.disk.wipe()
         machine.damaged.clear()

@@ -30,6 +30,8 @@ def problems_of(document: Document) -> list[str]:
             seen.setdefault((opinion["state"], opinion["reason"]), []).append(name)
         if report.get("store_damage"):
             others.append(f"{name}: {report['store_damage']}")
+        if report.get("partial_transactions") and report["partial_transactions"] not in others:
+            others.append(report["partial_transactions"])
         if report.get("partitions_being_filled"):
             others.append(_filling_text(name, report))
         if report.get("ring_version", newest) < newest:

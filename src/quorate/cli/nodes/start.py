@@ -87,7 +87,7 @@ from quorate.server.directory.worker_directory import WORKERS_FILE
 @click.option("--insecure", is_flag=True, default=None, help="Listen for other machines without authentication.")
 @click.option(
     "--accept-partial-transactions", is_flag=True, default=None,
-    help="If the node was given up, hand over all its keys, even if that applies part of a transaction.",
+    help="After lost disks, or if the node was given up, continue even if transactions could be half-applied.",
 )  # fmt: skip
 @click.option("--attached", is_flag=True, hidden=True, help="Stop when stdin ends; report peers on stdout.")
 @click.option("--supervised", is_flag=True, hidden=True, help="The parent answers what clients ask of local nodes.")

@@ -93,7 +93,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     """The highest feature level that the program supports."""
     wire_version_min: Count = FEATURE_LEVEL_MIN
     lacks_writes: bool = False
-    """Its copies are being filled, or others have hints for it."""
+    """Its copies are being filled or could not be, or others have hints for it."""
 
 
 class MemberState(msgspec.Struct, array_like=True, frozen=True):

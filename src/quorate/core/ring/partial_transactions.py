@@ -7,11 +7,13 @@ a transaction and keep the others. The others have a trace (`core.transaction_tr
 - a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
 
 Where the traces are unknown, every bucket counts as having both.
+
+Members that have lost their disks lose the same writes as members that are given up (`exposure`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -21,8 +23,9 @@ from quorate.core.errors import CallerError
 from quorate.core.keyspace import bucket_name
 from quorate.core.plain_text import shell_word
 from quorate.core.ranges import COUNT_MAX
-from quorate.core.ring.losses import extents, listed
+from quorate.core.ring.losses import Extent, extents, listed
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.transition import side_of
 from quorate.core.store import Remedy
 from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY, TRACES_LEVEL, Traces
 
@@ -38,6 +41,57 @@ class Survey(NamedTuple):
     unfilled: Sequence[int] = ()
     """Members that may have lost writes themselves, and have not been filled again."""
     silent: Sequence[int] = ()
+    lost_disks: str = ""
+    """The `Exposure.notice` that bars a plan: new replicas would vote with the incomplete copies."""
+
+
+class Exposure(NamedTuple):
+    """The buckets that are affected because members have lost their disks."""
+
+    buckets: list[bytes]
+    spreads: bool
+    """The missing part of a transaction may belong in a bucket that is not listed."""
+
+    def notice(self, members: Sequence[str]) -> str:
+        """What is wrong, and the ways out. Empty if nothing is."""
+        if not self.buckets:
+            return ""
+        shown = self.buckets[:BUCKETS_NAMED_MAX]
+        more = f" and {len(self.buckets) - len(shown)} more" if len(self.buckets) > len(shown) else ""
+        where = "any conflicts=none bucket" if self.spreads else "these buckets"
+        return (
+            f"transactions could be half-applied in {listed(shown)}{more}, because {', '.join(members)} started with"
+            f" empty disks. These nodes do not vote on {where}, so keys are unavailable. Either delete the named"
+            " buckets with `quorate bucket delete` and restore a backup from before the loss, or restart these nodes"
+            " with `--accept-partial-transactions` to keep the keys as they are"
+        )
+
+
+def exposure(metadata: ClusterMetadata, emptied: Mapping[int, int], version: int, notes: Sequence[Traces]) -> Exposure:
+    """As seen by a member that had lost its disk by the ring `version`. `emptied` has this version of each one.
+
+    A member has lost nothing of a bucket that was deleted or replaced later.
+    """
+    metadata = replace(metadata, buckets=metadata.read_table())
+    traces_by_name = _traces_by_name(metadata, notes)
+    found: set[bytes] = set()
+    for until in sorted({one for one in emptied.values() if one <= version}):
+        lost = _lost_with(metadata, [member for member, one in emptied.items() if one >= until])
+        for name in _among(metadata, lost, lost, traces_by_name):
+            if metadata.bucket_generations.entry(name).live <= until:
+                found.add(name)
+    return Exposure(sorted(found), any(traces_by_name[name] & ACROSS_BUCKETS for name in found))
+
+
+def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
+    """Could the lost disks of these members have had the only copies of a write to a `conflicts=none` bucket?"""
+    metadata = replace(metadata, buckets=metadata.read_table())
+    return any(metadata.buckets.properties(name).serialised for name in _lost_with(metadata, emptied))
+
+
+def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, Extent]:
+    ring = metadata.ring
+    return extents(metadata, side_of(ring) if ring.transition is None else ring.transition.before, members)
 
 
 def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
@@ -59,6 +113,8 @@ def remedy_warnings(remedy: Remedy) -> list[str]:
 
 def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
     """Why the plan that begins with `begun` must not begin, in one message. Empty if it may."""
+    if survey.lost_disks:
+        return [survey.lost_disks]
     transition = begun.ring.transition
     if transition is None or not transition.stopped:
         return []
@@ -90,10 +146,18 @@ def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
     before = replace(begun, buckets=table)
     lost = extents(before, transition.before, transition.stopped)
     exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled]) if survey.unfilled else lost
+    return _among(before, lost, exposed, _traces_by_name(before, survey.traces))
+
+
+def _among(
+    metadata: ClusterMetadata, lost: Mapping[bytes, Extent], exposed: Collection[bytes], traces: Mapping[bytes, int]
+) -> list[bytes]:
+    """Those of the buckets with `traces` that are affected if the buckets `exposed` may lack writes."""
+    table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):
         return []
     found = []
-    for name, trace in sorted(_traces_by_name(before, survey.traces).items()):
+    for name, trace in sorted(traces.items()):
         rules = name if name in table.buckets else DEFAULTS
         has_keys = table.properties(name).serialised and lost.get(rules) != "all"
         if has_keys and (rules in exposed or trace & ACROSS_BUCKETS):

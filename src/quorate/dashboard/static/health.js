@@ -41,6 +41,7 @@ function ofNodes(cluster, down) {
     const opinion = opinions[name];
     if (report.reason && report.state !== "unreachable") add(report.state === "fenced" ? "error" : "warning", `${name} is ${report.state}: ${report.reason}.`, "Read its log.");
     if (report.state === "up" && opinion && opinion.state !== "up") add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
+    if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
     if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
     if (report.disk_free_fraction < DISK_LOW) add("warning", `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`, "Free some space, run `quorate compact`, or add a node.");
     const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";

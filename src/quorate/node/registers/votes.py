@@ -16,6 +16,9 @@ So it *abstains* until two things have happened:
 A store that may be an older copy of itself abstains until its peers know better (`node.peers.known_incarnations`), as
 it does with its votes on the ring.
 
+If several replicas have lost their disks, filling may not bring back all that was decided. They then go on abstaining
+where that could show half a transaction (`node.ring.emptied_check`).
+
 In a cluster that was made just now nobody has forgotten anything: `core.membership.ring_voter_recovery` tells.
 
 Rejected: to ask the others for their promises. One that was on its way to this node when it went down would count with
@@ -88,6 +91,8 @@ class RegisterVotes:
         """Partitions with damaged records, if nothing else was forgotten."""
         self._promises = storage.registers.promises
         self._withheld = storage.withheld
+        self._emptied = storage.emptied
+        self._emptied.votes_forgotten = self._has_forgotten
         storage.registers.abstains = self.abstains
         storage.registers.on_damaged = self._on_damaged
         rings.on_forgotten.append(self.forget)
@@ -101,6 +106,8 @@ class RegisterVotes:
         lost_memory = self._rings.chain.memory is Memory.LOST
         # Stores that were detached together (`server.cluster.detaching`) were copied at different moments.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
+        if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
+            self._emptied.begin()
         if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged:
             self._forget_all()
         elif self._forgotten is not None:
@@ -141,8 +148,13 @@ class RegisterVotes:
             return True
         if self._withheld.given_up and self._withheld.holds(key):
             return True
+        if self._emptied.version and not self._rings.founded and self._emptied.covers(key):
+            return True
         partitions = self._filling.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
+
+    def _has_forgotten(self) -> bool:
+        return self._forgotten is not None
 
     def _is_new(self) -> bool:
         """Has the cluster been made just now, so that there was nothing to forget?"""

@@ -123,6 +123,7 @@ class Inspection:
             "awaits_hints_from": self._peers.names(list(self._filling.owing)),
             "trees": self._storage.trees.report(),
             "store_damage": self._storage.records.damage.notice,
+            "partial_transactions": self._storage.emptied.notice,
             "anti_entropy": self._anti_entropy(),
             "sweep": self._sweep(),
             "transfer": self._transfer(),

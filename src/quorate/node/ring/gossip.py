@@ -25,6 +25,7 @@ from quorate.node.healing.filling import Filling
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.storage.documents import load_whole, sealed
+from quorate.node.storage.emptied_note import EmptiedNote
 from quorate.node.view import ClusterView
 
 log = logging.getLogger(__name__)
@@ -37,12 +38,20 @@ class GossipRounds:
     """This node's conversations, and what it knows of the others by them."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, rings: RingKeeper, filling: Filling, own: Member, software: str
+        self,
+        ports: Ports,
+        view: ClusterView,
+        rings: RingKeeper,
+        filling: Filling,
+        emptied: EmptiedNote,
+        own: Member,
+        software: str,
     ) -> None:
         self._ports = ports
         self._view = view
         self._rings = rings
         self._filling = filling
+        self._emptied = emptied
         self._own = own
         self._software = software
         self.filled: RingRank = NOTHING_FILLED
@@ -89,7 +98,7 @@ class GossipRounds:
             client_address=own.client_address,
             http_address=own.http_address,
             software=self._software,
-            lacks_writes=self._filling.lacks_writes(),
+            lacks_writes=self._filling.lacks_writes() or bool(self._emptied.notice),
         )
 
     def _round(self) -> None:

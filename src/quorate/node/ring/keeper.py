@@ -97,6 +97,8 @@ class RingKeeper:
         self._on_failure = on_failure
         self.on_adopted: Callable[[], None] = lambda: None
         """Called when the node goes by a newer ring."""
+        self.on_connection: Callable[[int], None] = lambda member: None
+        """Called with each member that connects, before its first message."""
         self.on_message: Callable[[int, Message, float], None] = lambda member, message, age_ms: None
         """Takes what was parked."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
@@ -282,6 +284,7 @@ class RingKeeper:
         """Whoever has the older ring gets the newer one at once: a question costs a few bytes, and no gossip round."""
         self._told.pop(member, None)
         self._asked.pop(member, None)
+        self.on_connection(member)
         self.ask(member)
 
     # --- fencing ---

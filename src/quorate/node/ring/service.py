@@ -25,6 +25,7 @@ from quorate.node.ring.candidates import Candidates
 from quorate.node.ring.conversion import Conversion
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.departure import Departure
+from quorate.node.ring.emptied_check import EmptiedCheck
 from quorate.node.ring.forks import RingForks
 from quorate.node.ring.gossip import GossipRounds
 from quorate.node.ring.keeper import RingKeeper
@@ -68,8 +69,7 @@ class RingService:
         on_member_connected: Callable[[int], None],
     ) -> None:
         """`on_member_connected(number)`: somebody who has become a member is connected already."""
-        self._ports, self._view = ports, view
-        self._peers = peers
+        self._ports, self._view, self._peers = ports, view, peers
         self._rings = rings
         self._storage = storage
         self._own, self._on_member_connected = own, on_member_connected
@@ -85,12 +85,13 @@ class RingService:
         """The same of its secrets."""
         self.decisions = decisions = RingDecisions(ports, fence, view, peers, rings)
         self._recovery = VoterRecovery(ports, view, rings)
-        self.gossip = gossip = GossipRounds(ports, view, rings, filling, own, software)
+        self.gossip = gossip = GossipRounds(ports, view, rings, filling, storage.emptied, own, software)
         self.plan_filling = PlanFilling(ports, fence, view, peers, rings, storage, filling, self._on_filled)
         self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
         self._plan_driver = driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling)
         self.candidates = Candidates(ports, view, peers, rings)
-        self._survey = TraceSurvey(ports, view, peers, storage, filling)
+        self._survey = TraceSurvey(ports, view, peers, storage, filling, gossip.facts_of)
+        self._emptied = EmptiedCheck(ports, view, peers, rings, storage, filling)
         self.reconfiguration = Reconfiguration(
             ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
         )
@@ -101,10 +102,11 @@ class RingService:
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
-        rings.on_adopted = self._on_ring
+        rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
 
     def start(self) -> None:
         """Begin to take part."""
+        self._emptied.start()
         self._rings.start()
         self._set_members()
         self.decisions.start()
@@ -122,6 +124,7 @@ class RingService:
         """A member has connected."""
         self._recovery.on_connected()
         self._plan_driver.on_connected()
+        self._emptied.look_again()
 
     def out_of_touch(self) -> str:
         """What to do if the members have moved and cannot find each other; empty if that is not so, for all we know."""
@@ -203,6 +206,7 @@ class RingService:
                 if self._ports.transport.connected(number):
                     self._on_member_connected(number)
         self._recovery.start()
+        self._emptied.look_again()
         self.gossip.on_ring()
         self.plan_filling.on_ring()
         self.conversion.on_ring()

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.core.buckets import DEFAULTS
 from quorate.core.keyspace import storage_key
+from quorate.core.membership.gossip import MemberFacts
 from quorate.core.messages import TracesAsk, TracesReply
-from quorate.core.ring.partial_transactions import Survey
+from quorate.core.ring.partial_transactions import Survey, exposure
 from quorate.core.store import Remedy
 from quorate.core.transaction_traces import TRACES_LEVEL
 from quorate.node.healing.filling import Filling
@@ -24,18 +27,31 @@ TIMEOUT_MS: Final = 1_200
 class TraceSurvey:
     """Both sides of it, for one node."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage, filling: Filling) -> None:
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        storage: Storage,
+        filling: Filling,
+        facts_of: Callable[[int], MemberFacts | None],
+    ) -> None:
+        self._facts_of = facts_of
         self._ports = ports
         self._view = view
         self._peers = peers
         self._registers = storage.registers
+        self._emptied = storage.emptied
         self._filling = filling
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
         """Ask all members but those `lost`, unless their answers cannot matter."""
         view = self._view
-        if not lost or remedy.accept_partial_transactions or view.level < TRACES_LEVEL or not view.has_registers:
+        if remedy.accept_partial_transactions or view.level < TRACES_LEVEL or not view.has_registers:
             done(Survey())
+            return
+        if not lost:
+            self._ask_for_lost_disks(done)
             return
         asked = [number for number in view.other_numbers if number not in lost and number not in view.ring.stopped]
 
@@ -47,10 +63,27 @@ class TraceSurvey:
 
         ask(self._peers, asked, TracesAsk, TIMEOUT_MS, on_answers)
 
+    def _ask_for_lost_disks(self, done: Callable[[Survey], None]) -> None:
+        """Ask only the members that lack writes, so that a healthy cluster needs no message."""
+        usable = filter(self._peers.usable, self._view.other_numbers)
+        asked = [number for number in usable if (facts := self._facts_of(number)) and facts.lacks_writes]
+
+        def on_answers(answers: Answers) -> None:
+            notes = {number: reply.traces for number, reply in {**answers, self._ports.number: self._reply(0)}.items()}
+            emptied = {number: traces.emptied for number, traces in notes.items() if traces.emptied}
+            found = exposure(self._view.metadata, emptied, max(emptied.values(), default=0), list(notes.values()))
+            done(Survey(lost_disks=found.notice(self._peers.names(sorted(emptied)))))
+
+        if asked:
+            ask(self._peers, asked, TracesAsk, TIMEOUT_MS, on_answers)
+        else:
+            on_answers({})
+
     def on_ask(self, member: int, message: TracesAsk) -> None:
         self._ports.transport.send(member, self._reply(message.id))
 
     def _reply(self, id: int) -> TracesReply:
         # A first filling proves nothing: a node that has forgotten its votes is filled again before it votes.
         unfilled = bool(self._filling.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
-        return TracesReply(id, self._registers.traced.traces(), unfilled)
+        traces = replace(self._registers.traced.traces(), emptied=self._emptied.version)
+        return TracesReply(id, traces, unfilled or bool(self._emptied.notice))

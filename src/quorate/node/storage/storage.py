@@ -12,6 +12,7 @@ from quorate.core.ports import Space
 from quorate.node.fence import Fence
 from quorate.node.ports import Ports
 from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.emptied_note import EmptiedNote
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.hints import HintStore
 from quorate.node.storage.lone_spans import LoneSpans
@@ -34,6 +35,7 @@ class Storage:
         "_view",
         "cache",
         "commits",
+        "emptied",
         "epochs",
         "first_actor",
         "hints",
@@ -57,7 +59,7 @@ class Storage:
         on_failure: Callable[[StorageError], None],
     ) -> None:
         """`on_failure`: the disk has failed. Raises `StorageError`."""
-        engine, clock, options = ports.engine, ports.clock, ports.options
+        engine, clock, options, limit = ports.engine, ports.clock, ports.options, ports.options.hints_bytes_max
         self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.stamps = StampStore(engine, self.commits)
@@ -94,8 +96,8 @@ class Storage:
             recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view)
+        self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
-        limit = options.hints_bytes_max
         self.hints = HintStore(
             pages=self.pages, engine=engine, commits=self.commits, clock=clock, bytes_max=limit, count=ports.count
         )

@@ -38,7 +38,8 @@ class _Written:
         self.backup_id = backup_id
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
-        self.unfilled = sorted(node.filling.partitions)
+        lacks_transactions = bool(node.storage.emptied.notice)
+        self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.filling.partitions)
         self.receives_hints = bool(node.filling.owing)
         self.paused = node.backup_pause.holds
         """Transactions were to pause until the store is copied."""

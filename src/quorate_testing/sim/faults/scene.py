@@ -131,7 +131,16 @@ class Scene:
 
     def can_lose_disk(self, victim: int) -> bool:
         """Would every acknowledged write survive, and the cluster still decide?"""
+        if self._another_is_emptied(victim):
+            return False
         return self.may_forget(victim) and self.can_lose(victim, wiped=True, others_may_lose_unsynced=self.unsynced_too)
+
+    def _another_is_emptied(self, victim: int) -> bool:
+        """After transactions, two lost disks need an operator even if their nodes share none of the keys in use."""
+        machines = [self.cluster.machines[number] for number in self.cluster.present()]
+        if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
+            return False
+        return any(one.number != victim and one.is_emptied() for one in machines)
 
     @property
     def unsynced_too(self) -> bool:

@@ -1,0 +1,63 @@
+"""The note that this member has lost its disk, and the registers on which it therefore abstains.
+
+`node.ring.emptied_check` stores the note, decides what it covers, and drops it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from quorate.core.keyspace import bucket_generation_of, bucket_name, split_storage_key
+from quorate.core.ports import Engine, Space
+from quorate.core.ranges import COUNT_MAX
+from quorate.core.transaction_traces import TRACES_LEVEL
+from quorate.node.storage.documents import opened, sealed
+from quorate.node.view import ClusterView
+
+EMPTIED_KEY: Final = b"emptied"
+NOT_KNOWN: Final = COUNT_MAX
+
+
+class EmptiedNote:
+    """Of one node."""
+
+    def __init__(self, engine: Engine, view: ClusterView) -> None:
+        """Raises `StorageError`."""
+        self._engine = engine
+        self._view = view
+        self.version = 0
+        """The disk was lost at this ring version or before; later bucket generations have lost nothing. 0: no note."""
+        self.buckets: frozenset[bytes] | None = None
+        """The names of the buckets that the note covers; None: all."""
+        self.notice = ""
+        """For the operator, if transactions could be half-applied."""
+        self.votes_forgotten: Callable[[], bool] = lambda: False
+        """Is the filling that precedes voting still to begin (`node.registers.votes`)?"""
+        self._stored = 0
+        stored = engine.get(Space.META, EMPTIED_KEY)
+        if stored is not None:
+            document = opened(stored)
+            self.version = self._stored = NOT_KNOWN if document is None else msgspec.msgpack.decode(document, type=int)
+
+    def begin(self) -> None:
+        """This node has started with an empty store and without its votes."""
+        self.version = NOT_KNOWN
+
+    def covers(self, key: bytes) -> bool:
+        """Must this node abstain on the register under this storage key?"""
+        bucket = split_storage_key(key)[1]
+        if not self.version or bucket_generation_of(bucket) > self.version:
+            return False
+        return self.buckets is None or bucket_name(bucket) in self.buckets
+
+    def write(self, version: int) -> None:
+        """0 drops the note. Below its feature level, the note stays in memory. Raises `StorageError`."""
+        self.version = version or self.version
+        if version != self._stored and (not version or self._view.level >= TRACES_LEVEL):
+            document = sealed(msgspec.msgpack.encode(version)) if version else None
+            self._engine.write([(Space.META, EMPTIED_KEY, document)])
+            self._stored = version
+        self.version = version

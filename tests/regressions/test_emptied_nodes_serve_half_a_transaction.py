@@ -1,0 +1,272 @@
+"""Nodes that had lost their disks together were filled with half a transfer, and served it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from itertools import count
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.cli.inspection.problems import problems_of
+from quorate.core.keyspace import canonical_name, slot_of_name
+from quorate.core.ports import Space
+from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.node.node import Node
+from quorate.node.storage.emptied_note import EMPTIED_KEY
+from tests.regressions.test_lost_members_leave_half_a_transaction import ACCEPT, EU, Cluster
+from tests.unit import small_cluster
+from tests.unit.filling_cluster import set_bucket
+from tests.unit.node.registers.test_regions import lose
+from tests.unit.transaction_cluster import Client
+
+SETTLED_MS = 12_000
+
+
+def start_empty(cluster: Cluster, numbers: Sequence[int], pause_ms: float = 0) -> None:
+    cluster.anti_entropy = True
+    for number in numbers:
+        cluster.wipe(number)
+    for number in numbers:
+        cluster.come_back(number)
+        cluster.world.run(pause_ms)
+
+
+def restart(cluster: Cluster, numbers: Sequence[int]) -> None:
+    for number in numbers:
+        cluster.kill(number)
+    cluster.come_back(*numbers)
+
+
+def noted(cluster: Cluster) -> list[int]:
+    return [number for number, engine in cluster.engines.items() if (Space.META, EMPTIED_KEY) in engine.data]
+
+
+def warned(cluster: Cluster) -> list[int]:
+    return [number for number in cluster.running() if cluster.nodes[number].report()["partial_transactions"]]
+
+
+def read(cluster: Cluster, key: str, node: int = 2) -> Any:
+    """The value, or "refused"."""
+    reply = cluster.do(node, "GET", key)
+    return reply if reply is None else int(reply) if isinstance(reply, bytes) else "refused"
+
+
+def until_filled(cluster: Cluster, *unreadable: str) -> None:
+    """Until the filling that precedes voting has ended. The `unreadable` keys are refused all the time."""
+
+    def filled() -> bool:
+        assert [read(cluster, key) for key in unreadable] == ["refused"] * len(unreadable)
+        nodes = [cluster.nodes[number] for number in cluster.running()]
+        return not any(node.filling.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+
+    cluster.run_until(filled, "they are filled", 60_000, 100)
+
+
+def emptied_region(order: Sequence[int] = EU, pause_ms: float = 0, cluster: Cluster | None = None) -> Cluster:
+    cluster = cluster or Cluster()
+    cluster.tear()
+    start_empty(cluster, order, pause_ms)
+    until_filled(cluster, "b:x", "b:y")
+    return cluster
+
+
+def key_on(cluster: Cluster, bucket: str, replicas: set[int], without: Sequence[int] = ()) -> str:
+    view = cluster.nodes[1].view
+    for index in count():
+        partition = view.ring.partition_of_slot(slot_of_name(canonical_name(bucket.encode(), b"k%d" % index)))
+        homes = set(view.bucket(bucket.encode()).placements[partition].homes)
+        if replicas <= homes and homes.isdisjoint(without):
+            return f"{bucket}:k{index}"
+        assert index < 1_000
+    raise AssertionError
+
+
+def five() -> Cluster:
+    cluster = Cluster(5, ("",), anti_entropy=True)
+    cluster.transfer()
+    return cluster
+
+
+def torn_among_five(target: str = "b") -> tuple[Cluster, str]:
+    """Only n1 and n3 have the credit of a transfer. Also returns its key."""
+    cluster = Cluster(5, ("",))
+    debited, credited = key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3})
+    assert isinstance(Client(cluster, 1).multi([("DECRBY", debited, 30), ("INCRBY", credited, 30)]), list)
+    cluster.world.run(2_000)
+    name = credited.partition(":")[2].encode()
+    for number, engine in cluster.engines.items():
+        if number not in (1, 3) and (missed := [key for key in engine.data if key[1].endswith(name)]):
+            cluster.nodes[number].stop()
+            cluster.kill(number)
+            for key in missed:
+                del engine.data[key]
+            cluster.come_back(number)
+    return cluster, credited
+
+
+@pytest.mark.parametrize("order, pause_ms", [(EU, 0), (EU[::-1], 4_000)])
+def test_an_emptied_region_refuses_only_the_bucket_with_transactions(
+    order: Sequence[int], pause_ms: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    with caplog.at_level(logging.ERROR):
+        cluster = emptied_region(order, pause_ms)
+    cluster.world.run(SETTLED_MS)
+    assert [read(cluster, key) for key in ("b:x", "b:y", "locks:a")] == ["refused", "refused", 100]
+    assert cluster.do(1, "SET", "carts:a", 1) == b"OK"
+    assert noted(cluster) == warned(cluster) == list(EU)
+    status = cluster.call(cluster.nodes[2].status).document
+    (line,) = [line for line in problems_of(status) if "half-applied" in line]
+    assert "bucket 'b'," in line and "n1, n3, n5" in line and line in caplog.text
+
+
+@pytest.mark.parametrize("order, pause_ms", [((1, 3), 0), ((1, 3), 6_000), ((3, 1), 6_000)])
+@pytest.mark.parametrize("target", ["b", "c"])
+def test_two_of_five_refuse_the_keys_that_they_share(order: Sequence[int], pause_ms: float, target: str) -> None:
+    cluster, credited = torn_among_five(target)
+    start_empty(cluster, order, pause_ms)
+    until_filled(cluster, credited)
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == "refused" and warned(cluster) == [1, 3]
+    assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
+
+
+def test_a_cluster_file_that_was_never_marked_as_used_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, credited = torn_among_five()
+    monkeypatch.setattr(small_cluster, "Node", lambda ports, **more: Node(ports, **{**more, "new_cluster": True}))
+    start_empty(cluster, (1, 3))
+    until_filled(cluster, credited)
+    assert warned(cluster) == [1, 3]
+
+
+@pytest.mark.parametrize("restarted, away", [((1,), ()), (EU, ()), (EU, (2, 4, 6)), ((1, 3), (5,))])
+def test_a_restart_changes_nothing(restarted: Sequence[int], away: Sequence[int]) -> None:
+    cluster = emptied_region()
+    lose(cluster, away)
+    restart(cluster, restarted)
+    for _ in range(20):
+        assert read(cluster, "b:y", node=1) == "refused"
+        cluster.world.run(300)
+    assert noted(cluster) == list(EU)
+
+
+def test_the_operator_deletes_the_bucket_and_restores_it_immediately() -> None:
+    cluster = Cluster()
+    backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
+    emptied_region(cluster=cluster)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
+    cluster.transfer()
+    assert cluster.balances("b:x", "b:y", "locks:a") == [70, 130, 100]
+    assert noted(cluster) == warned(cluster) == []
+
+
+def test_the_operator_replaces_the_bucket() -> None:
+    cluster = emptied_region()
+    change = cluster.nodes[2].change_bucket_generation
+    staged = cluster.call(lambda reply: change(b"b", "stage", 0, reply)).document["staged"]
+    assert warned(cluster) == list(EU)
+    assert isinstance(cluster.call(lambda reply: change(b"b", "swap", staged, reply)), Admin)
+    assert cluster.balances("b:x", "b:y") == [None, None] and not noted(cluster)
+
+
+def test_the_operator_accepts_the_keys_as_they_are() -> None:
+    cluster = emptied_region()
+    options, cluster.options = cluster.options, replace(cluster.options, accept_partial_transactions=True)
+    restart(cluster, EU)
+    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
+    cluster.options = options
+    restart(cluster, EU)
+    until_filled(cluster)
+    assert cluster.balances("b:x", "b:y") == [70, 100] and not warned(cluster)
+
+
+def test_members_change_only_with_a_remedy() -> None:
+    cluster, credited = torn_among_five()
+    start_empty(cluster, (1, 3))
+    until_filled(cluster)
+    cluster.world.run(3_000)
+    for node in (1, 2):
+        refusal = cluster.commit(node, MembershipChange("leave", "n3"))
+        assert isinstance(refusal, Failure) and "empty disks" in refusal.message
+    lose(cluster, (3,))
+    assert isinstance(cluster.force((3,)), Failure)
+    assert isinstance(cluster.force((3,), ACCEPT), Admin)
+    cluster.until_steady()
+    cluster.run_until(lambda: not cluster.nodes[1].storage.emptied.version, "n1 drops its note")
+    assert read(cluster, credited) is None
+
+
+def until_released(cluster: Cluster) -> None:
+    """No node warns at any time, and no note outlasts the filling."""
+
+    def filled() -> bool:
+        assert not warned(cluster)
+        nodes = [cluster.nodes[number] for number in cluster.running()]
+        return not any(node.filling.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+
+    cluster.run_until(filled, "they are filled")
+    cluster.world.run(200)
+    assert not noted(cluster)
+
+
+def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
+    cluster = five()
+    for number in (1, 3, 2):
+        start_empty(cluster, [number])
+        assert noted(cluster) == [number]
+        until_released(cluster)
+    assert cluster.balances("b:x", "b:y") == [70, 130]
+
+
+def test_a_power_failure_is_no_lost_disk() -> None:
+    cluster = five()
+    cluster.kill(3)
+    cluster.engines[3].lose_power()
+    start_empty(cluster, [1])
+    cluster.come_back(3)
+    until_released(cluster)
+    assert cluster.balances("b:x", "b:y") == [70, 130]
+
+
+@pytest.mark.parametrize("silent", [False, True])
+def test_a_member_of_another_region_need_not_answer(silent: bool) -> None:
+    cluster = Cluster(anti_entropy=True)
+    cluster.transfer()
+    start_empty(cluster, [1])
+    cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
+    restart(cluster, [1])
+    cluster.muted.add(6) if silent else cluster.kill(6)
+    cluster.run_until(lambda: not noted(cluster), "n1 drops its note")
+    assert not warned(cluster)
+
+
+@pytest.mark.parametrize("level, transactions", [(3, False), (2, True)])
+def test_two_lost_disks_need_no_operator_without_traces(level: int, transactions: bool) -> None:
+    cluster = Cluster(5, ("",), anti_entropy=True, level=level)
+    if transactions:
+        cluster.transfer()
+    start_empty(cluster, (1, 3))
+    assert noted(cluster) == ([1, 3] if level == 3 else [])
+    until_released(cluster)
+    assert read(cluster, key_on(cluster, "b", {1, 3})) is None
+
+
+def test_two_of_five_replicas_lose_nothing() -> None:
+    cluster = five()
+    for name in (b"b", b"c", b"locks"):
+        set_bucket(cluster, name, n="5")
+        cluster.until_steady()
+    start_empty(cluster, (1, 3))
+    until_released(cluster)
+    assert cluster.balances("b:x", "b:y") == [70, 130]
+
+
+def test_founders_and_newcomers_have_no_note() -> None:
+    cluster = five()
+    cluster.wait_to_join(6)
+    cluster.begin(2, MembershipChange("join", "n6"))
+    cluster.run_until(lambda: 6 in cluster.nodes, "n6 starts")
+    assert not any(node.storage.emptied.version for node in cluster.nodes.values())
