@@ -191,8 +191,10 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """Is it an edit of a string, a write with a context, or a DEL that removed something?"""
+    """Is it an edit of a string, a write with a context, or a command that found a value and removed it?"""
     words = write.commands[0]
+    if words[0] in ("GETDEL", "GETSET", "RENAME"):
+        return any(isinstance(reply, str) for reply in write.replies or ())
     return write.keeps_lifetime or "CTX" in words or (words[0] == "DEL" and write.replies == [1])
 
 
