@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.core.store import Failure, PutRequest, PutResult
 from tests.unit.node.serving.test_mark_trees import agree, count, do
+from tests.unit.node.serving.test_missed_counters import forget, intercept
 from tests.unit.node.test_long_commands import coordinated
 from tests.unit.node.test_paged_collections import cluster_of
 
@@ -68,15 +69,16 @@ def test_members_that_arrive_after_the_retry_has_read_stay(conflicts, counters):
 @small_and_paged
 @marked_or_not
 def test_a_retry_is_not_acknowledged_beside_older_members(conflicts, counters, retry):
-    cluster = cluster_of(conflicts, 3, fanout=4, anti_entropy=True)
+    cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
-    cluster.kill(third)
     count(cluster, first, range(counters), 5)
     do(cluster, first, "ZADD 1 plain")
-    cluster.come_back(third)
-    alone = replace(DELETE, w=1)
-    cluster.call(lambda reply: cluster.nodes[third].coordinator.put(alone, reply, 1))
-    agree(cluster)
+    cluster.world.run(50)
+    forget(cluster, third)
+    intercept(cluster, lambda sender, _: sender == third)
+    assert is_unknown(cluster.call(lambda reply: cluster.nodes[third].coordinator.put(DELETE, reply, 500)))
+    del cluster.transmit
+    cluster.world.run(5_000)
     assert do(cluster, third, "ZCARD") == counters + 1, "the first attempt has missed them"
     assert is_unknown(coordinated(cluster, third, retry))
     agree(cluster)

@@ -35,6 +35,7 @@ CAUGHT_BY = {
     "a-range-shows-undecided-values": 1,
     "a-delete-needs-no-replica": 10,
     "an-old-repeat-is-applied-again": 7,
+    "a-repeat-resets-later-increments": 1,
     "a-partial-command-is-not-done": 11,
 }
 """A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""

@@ -373,6 +373,8 @@ class MixedSimulation:
         scripts: list[list[Request]] = [[] for _ in range(count)]
         if "repeat" in features and decided and calm and rng.chance(0.2):
             scripts[0] += traffic.late_repeat(rng.choice((0, 3, 70)))
+        if "repeat" in features and "counter" in features and not decided and calm and count == 1 and rng.chance(0.3):
+            scripts[0] += traffic.repeat_after_increment()
         for turn in itertools.count():
             requests = traffic.write(alone=count == 1, first_client=turn % count == 0)
             scripts[turn % count] += [*requests, traffic.read()] if rng.chance(0.6) else requests

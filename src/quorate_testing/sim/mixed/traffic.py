@@ -97,6 +97,12 @@ class Traffic:
         puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]
         return [Request((put,), ("repeat", "string")) for put in (*puts, puts[0])]
 
+    def repeat_after_increment(self) -> list[Request]:
+        """A write, an increment of it, and the write again under the same operation id."""
+        number = str(next(self._numbers))
+        put = Request((("KV.PUT", KEY, number, "OP", number),), ("repeat", "counter"))
+        return [put, Request((("INCRBY", KEY, number),), ("counter",)), put, self.read()]
+
     def _with_context(self) -> list[Request]:
         context = f"@{next(self._numbers)}"
         put = ("KV.PUT", KEY, self._text(), "CTX", context)

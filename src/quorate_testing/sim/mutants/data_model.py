@@ -9,12 +9,13 @@ from quorate.core import kept_lifetimes, register_values, store
 from quorate.core.causality import cell_events, dotted_version_vectors
 from quorate.core.keyspace import storage_key
 from quorate.core.pages import mark_trees
+from quorate.core.quorum import second_round
 from quorate.core.ring import metadata, regions
 from quorate.core.ring.succession import with_buckets
 from quorate.core.store import Failure
 from quorate.data.session import Session
 from quorate.node.ring import bucket_changes, conversion
-from quorate.node.serving import cell_operation, coordinator
+from quorate.node.serving import cell_operation, coordinator, repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.storage.recent_operations import RecentOperations
@@ -150,6 +151,12 @@ def a_delete_needs_no_replica(patches: Patches) -> None:
 def an_old_repeat_is_applied_again(patches: Patches) -> None:
     for name in ("may_be_forgotten", "was_replaced", "register_may_have_forgotten"):
         patches.replace(RecentOperations, name, lambda *arguments: False)
+
+
+@_of_model("A repeated put resets the increments that followed its first attempt.", "counter", "siblings", "repeat")
+def a_repeat_resets_later_increments(patches: Patches) -> None:
+    patches.replace(repeats, "_stands_beside_cells", lambda *arguments: False)
+    patches.replace(second_round, "has_operation", lambda *arguments: None)
 
 
 @_of_model(
