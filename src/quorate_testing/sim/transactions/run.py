@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.core.generations import lives
 from quorate.core.keyspace import split_name
 from quorate.core.registers import is_being_written
 from quorate.core.store import Admin, Failure, Remedy
@@ -118,7 +119,7 @@ class TransactionSimulation(Phases[Load]):
         self.wait(lambda: bool(replies), "a force is never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
         held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
-        left = [key for key, one in zip(keys, held, strict=True) if one is not None and one.siblings]
+        left = [key for key, one in zip(keys, held, strict=True) if one is not None and lives(one, 0)]
         if isinstance(replies[0], Admin) and 0 < len(left) < len(keys):
             self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))
 
