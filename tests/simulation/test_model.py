@@ -243,9 +243,9 @@ def test_a_put_outlives_a_context_that_covers_it_only_until_it_is_answered(
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("write", ["GETDEL → '105'", "GETSET 7 → '105'", "RENAME twin → 'OK'"])
+@pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
 def test_a_put_outlives_a_write_that_took_its_value_only_until_it_is_answered(conflicts: str, write: str) -> None:
-    rest = ["1 1-2: INCRBY 5 → 5", "1 3-4: GET → '105'", f"1 6-7: {write}", "2 20-21: GET → '100'"]
+    rest = [f"1 6-7: {write}", "2 20-21: GET → '100'"]
     assert allowed(conflicts, ["1 1-8: SET 100 → 'OK'", *rest])
     assert not allowed(conflicts, ["1 1-5: SET 100 → 'OK'", *rest])
 
