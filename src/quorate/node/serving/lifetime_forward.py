@@ -43,7 +43,7 @@ class LifetimeForward:
     def start(self, timeout_ms: int) -> None:
         coordinator, peers = self._coordinator, self._coordinator.peers
         self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
-        self._id = peers.requests.open(self, timeout_ms + peers.patience_ms(self._candidates))
+        self._id = peers.requests.open(self, timeout_ms)
         coordinator.load.in_flight += 1
         self._ask_next(peers.failure("unavailable", "no replica of this key could be reached", list(self._replicas)))
 
