@@ -138,8 +138,9 @@ class TransactionTrial:
 
     async def _restore_all(self) -> None:
         for number, (path, began_us) in enumerate(self._backups[1:]):
-            for bucket in BUCKETS:
-                await self._restore(path, "--bucket", bucket, "--as", f"{bucket}{number}")
+            for bucket in BUCKETS:  # Each restore has only part of the transactions that span buckets.
+                target = f"{bucket}{number}"
+                await self._restore(path, "--bucket", bucket, "--as", target, "--accept-partial-transactions")
             await self._audit_backup(began_us, str(number))
         await self._cluster.stop_all()
         self._cluster = self._new_cluster(self._folder / "restored")
