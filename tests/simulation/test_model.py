@@ -35,6 +35,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
             region="".join(region),
             overlaps=overlaps or round != "2",
             paged=paged,
+            watched="@1" if history and history[-1].commands[0][0] == "WATCH" else "",
             follows=next(one for one in history if "@1" in one.commands[0]) if paged and "CTX" in sent else None,
         )
         history.append(operation)
@@ -278,6 +279,12 @@ def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_not
     assert not allowed("siblings", [*read, here], paged=True)
     assert not allowed("siblings", [*read, "1 5-6 eu: HSET b 1 → 1", here], paged=True)
     assert not allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
+
+
+def test_a_watched_increment_does_not_break_its_own_condition() -> None:
+    before = ["1 1-2: SET 5 → 'OK'", "2 3-4: WATCH @1 → 'OK'"]
+    assert allowed("siblings", [*before, "2 5-6: INCRBY 1 → 6"], overlaps=False)
+    assert not allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
 
 
 def test_fallbacks_never_report_a_key_as_missing() -> None:

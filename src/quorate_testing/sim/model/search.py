@@ -219,7 +219,8 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
         return [read, replace(operation, commands=((name, key, *arguments, context),), follows=read)]
     write = replace(operation, any_reply=True)
     member = arguments[:1] if name == "HINCRBY" else arguments[1:]
-    return [write, replace(operation, commands=((_SUMS[name], key, *member),), replies=[str(reply)], follows=write)]
+    commands = ((_SUMS[name], key, *member),)
+    return [write, replace(operation, commands=commands, replies=[str(reply)], follows=write, watched="")]
 
 
 def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
