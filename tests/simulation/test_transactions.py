@@ -22,6 +22,11 @@ def test_a_seed_passes(seed: int) -> None:
     assert run(seed, OPTIONS).violations == []
 
 
+@pytest.mark.parametrize("seed", [37500655, 37500842, 37501459])
+def test_lowering_n_while_a_lost_disk_is_filled_needs_no_operator(seed: int) -> None:
+    assert run(seed, SimOptions(workload="transactions", seconds=8)).violations == []
+
+
 def test_without_faults_every_request_has_a_known_outcome() -> None:
     outcome = run(1, SimOptions(workload="transactions", seconds=5, faults=(), regions=1))
     assert outcome.violations == []

@@ -60,6 +60,8 @@ class EmptiedCheck:
         self._judged = False
         """Does `_clear`, and what the note covers, follow from the present ring and answers?"""
         self._clear = False
+        self._was_clear = False
+        """Then its own disk alone has lost nothing, even if a bucket's n is lowered before it is filled."""
         self._first_version = view.version
 
     def start(self) -> None:
@@ -147,12 +149,14 @@ class EmptiedCheck:
         emptied[self._ports.number] = note.version
         fellows = self._fellows()
         silent = {member: NOT_KNOWN for member in others if member in fellows and member not in answers}
-        known = exposure(view.metadata, emptied, note.version, notes)
+        is_harmless = self._was_clear and len(emptied) == 1
+        known = exposure(view.metadata, emptied, note.version, [] if is_harmless else notes)
         possible = exposure(view.metadata, emptied | silent, note.version, notes) if silent else known
         note.buckets = None if possible.spreads else frozenset(possible.buckets)
         # A silent replica may also have the only trace.
         unsure = bool(silent) and may_have_lost_writes(view.metadata, [*emptied, *silent])
         self._judged, self._clear = True, not possible.buckets and not unsure
+        self._was_clear |= self._clear
         self._keep_traces(known, notes)
         self._announce(known.notice(self._peers.names(sorted(emptied))))
 
