@@ -145,4 +145,6 @@ def test_a_finished_batch_that_the_next_incarnation_does_not_find_is_lost(disks:
     disks.engines[1].write([(Space.DATA, KEY, None)])
     disks.restart(1)
     disks.store(1)
-    assert checks(disks.replay()) == ["store"]
+    replay = disks.replay()
+    assert checks(replay) == ["store"]
+    assert repr(KEY) in replay.violations[0].message

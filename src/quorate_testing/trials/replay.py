@@ -98,7 +98,8 @@ class Replay:
         """Does the last change of this incarnation count?"""
         if incarnation.finished:
             if not stored:
-                message = f"incarnation {incarnation.number} of {name} ended after a write that its store took"
+                keys = [key for _, key, _ in incarnation.changes[-1].batch]
+                message = f"incarnation {incarnation.number} of {name} ended after its store took a write of {keys}"
                 self.violations.append(Violation("store", f"{message}, and the next finds it missing or changed"))
             return True
         self.unfinished += 1
