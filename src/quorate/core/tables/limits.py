@@ -50,6 +50,8 @@ LISTED_ITEMS_MAX: Final = 250
 ITEM_BYTES_PER_PAGE_BYTE: Final = 16
 """A page of an index ends early if its whole items take so many times the size of a page."""
 STREAM_PAGE_BYTES: Final = 16 * KIB
+STREAM_HASHES_BYTES_MAX: Final = 32 * MIB
+"""What a node remembers of the pages that it has searched for an item's record. It reads further pages each time."""
 STREAMS_MAX: Final = 16
 """Of one table, including those that were disabled in the last 24 hours."""
 SHARDS_MAX: Final = 16

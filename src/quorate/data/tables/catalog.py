@@ -29,6 +29,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.data.tables import indexes
 from quorate.data.tables.storage import load, store, transact
+from quorate.data.tables.stream_search import StreamSearch
 
 _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
@@ -52,6 +53,7 @@ class Catalog:
         """With the version of the ring that has them."""
         self.doubts: deque[tuple[Table, Item]] = deque()
         """The descriptions and keys of this node's writes whose outcome is unknown (`late_writes`)."""
+        self.stream_search = StreamSearch()
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """A table whose items the user may read or write. Raises `TableError` or `Forbidden`."""

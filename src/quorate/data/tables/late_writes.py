@@ -6,7 +6,7 @@ has can be decided at any time. A reader that has scanned the table since would 
 record afterwards:
 
 - before the reply, if the write has ended after its description expired;
-- before the reply to a retry that changes nothing, because its first attempt may have been such a write;
+- before the reply to a retry that finds its result in place, because its first attempt may have been such a write;
 - in the background, if the outcome of the write is unknown.
 
 No record is added if the item's latest one already leads to the present item: the first attempt, or another of these
@@ -20,20 +20,24 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.changes import IF_ABSENT
-from quorate.core.store import PutRequest
+from quorate.core.store import Failure, PutRequest
+from quorate.core.tables import limits
 from quorate.core.tables.table import Table
 from quorate.core.tables.values import Item
 from quorate.data.database import Database
 from quorate.data.keys import Key
-from quorate.data.session import Session
+from quorate.data.session import Failed, Session
 from quorate.data.tables import streams
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import ITEMS, load, transact
 
 DOUBTS_MAX: Final = 10_000
 """Of one node. After so many unknown outcomes, only the retries of further writes add their records."""
-PAGES_SEARCHED_MAX: Final = 256
-"""Of a shard, for the latest record of an item. A record that is further back can be repeated."""
+_SEARCHES_MAX: Final = 4
+"""Each covers the pages that were filled during the one before. The transaction reads the rest."""
+_CANNOT_TELL: Final = Failure(
+    "unknown", "an earlier attempt may be missing from the new stream, which a node of release 0.2.0 has written to"
+)
 
 
 def doubt(catalog: Catalog, table: Table, item: Item) -> None:
@@ -63,10 +67,10 @@ async def _settle(session: Session, catalog: Catalog, table: Table, key: Item) -
 async def record_if_missed(
     session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
-    """`record` an item that was written by the description `used`, if the table has got a stream since."""
+    """Record an item that was written by the description `used`, if the table has got a stream since."""
     table = await _present(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
-        await record(session, table, item, change)
+        await _record(session, catalog, table, item, change)
 
 
 async def _present(session: Session, catalog: Catalog, used: Table) -> Table | None:
@@ -74,22 +78,40 @@ async def _present(session: Session, catalog: Catalog, used: Table) -> Table | N
     return table if table is not None and table.id == used.id and not table.deleting else None
 
 
-async def record(
-    session: Session, table: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
+async def record_retry(session: Session, catalog: Catalog, table: Table, item: Item) -> None:
+    """For a retry that finds its result in place. An item without even a tombstone has not been written."""
+    transactions = session.store.transactions()
+    tombstones_last = transactions is not None and transactions.receipts_last_ms() >= limits.TOKEN_LIFETIME_MS
+    if not tombstones_last or (await session.get(table.key_of(item))).context.clock:
+        await _record(session, catalog, table, item, may_have_record=True)
+
+
+async def _record(
+    session: Session,
+    catalog: Catalog,
+    table: Table,
+    item: Item,
+    change: tuple[Item | None, Item | None] | None = None,
+    may_have_record: bool = False,
 ) -> None:
-    """Add a record of what an item holds now, unless there is one. `change`: the item before and after the write."""
+    """Add a record of what an item holds now, unless there is one. `change`: the item before and after the write.
+
+    If the write `may_have_record`, and the item's latest record does not show its result, the outcome is unknown.
+    """
     key, head = table.key_of(item), streams.head_for(table, item)
     assert head is not None, "the table has a stream"
     # Full pages never change, so the transaction need not read them.
-    searched = await _head_number(session, head)
-    earlier = await streams.latest_of(session, table, item, range(searched)[-PAGES_SEARCHED_MAX:])
+    earlier, searched = await _search(session, catalog, table, head, key)
 
     async def body(inside: Session) -> None:
         new = await load(inside, key, ITEMS)
-        since = range(searched, await _head_number(inside, head) + 1)
-        latest = await streams.latest_of(inside, table, item, since) or earlier
+        number, records = await streams.head_records(inside, head)
+        filled = [one for page in range(searched, number) for one in await streams.page_records(inside, head, page)]
+        latest = streams.latest_of(table, key, filled + records) or earlier
         if latest is not None and latest.leads_to(new):
             return
+        if may_have_record and new is not None and latest is not None and latest.hides_result:
+            raise Failed(_CANNOT_TELL)
         old = change[0] if change is not None and change[1] == new else new
         if old is None and new is None:
             old = table.key_attributes(item)
@@ -98,5 +120,14 @@ async def record(
     await transact(session, [key, head], body)
 
 
-async def _head_number(session: Session, head: Key) -> int:
-    return await streams.end_of(session, head) // streams.PAGE_POSITIONS
+async def _search(
+    session: Session, catalog: Catalog, table: Table, head: Key, key: Key
+) -> tuple[streams.Record | None, int]:
+    """The item's latest record, and the first page that may have a later one."""
+    latest, searched = None, 0
+    for _ in range(_SEARCHES_MAX):
+        found, number = await catalog.stream_search.latest(session, table, head, key, searched)
+        latest, searched, filled = found or latest, number, number - searched
+        if filled <= 1:
+            break
+    return latest, searched

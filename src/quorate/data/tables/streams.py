@@ -39,11 +39,16 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     new: Item | None = None
     expired: bool = False
     digest: int = 0
-    """Of the new item, in views that omit it. Older programs ignore this field."""
+    """Of the new item, in views that omit it. Release 0.2.0 ignores this field, and does not write it."""
 
     @property
     def size(self) -> int:
         return item_size(self.keys) + item_size(self.old) + item_size(self.new)
+
+    @property
+    def hides_result(self) -> bool:
+        """True if nothing shows which item the change has left."""
+        return self.event != "REMOVE" and self.new is None and not self.digest
 
     def leads_to(self, item: Item | None) -> bool:
         """True if the change is known to have left this item."""
@@ -121,19 +126,20 @@ async def end_of(session: Session, head: Key) -> int:
     return page.number * PAGE_POSITIONS + len(page.records)
 
 
-async def latest_of(session: Session, table: Table, item: Item, pages: range) -> Record | None:
-    """The latest record of an item in those pages of its shard. The last of `pages` may be the head."""
-    key, head = table.key_of(item), head_for(table, item)
-    assert head is not None, "the table has a stream"
-    latest = await load(session, head, _PAGES) or _Page()
-    for number in reversed(pages):
-        page = latest if number == latest.number else await _load_page(session, head, number)
-        for raw in reversed(page.records if page else []):
-            if table.key_of((record := _RECORDS.decode(raw)).keys) == key:
-                return record
-        if session.workspace is None:
-            await session.pause()
-    return None
+async def head_records(session: Session, head: Key) -> tuple[int, list[Record]]:
+    """The number that the head will have as a page, and its records."""
+    page = await load(session, head, _PAGES) or _Page()
+    return page.number, [_RECORDS.decode(raw) for raw in page.records]
+
+
+async def page_records(session: Session, head: Key, number: int) -> list[Record]:
+    """Of a full page. An expired page has none."""
+    page = await _load_page(session, head, number) or _Page()
+    return [_RECORDS.decode(raw) for raw in page.records]
+
+
+def latest_of(table: Table, key: Key, records: Sequence[Record]) -> Record | None:
+    return next((record for record in reversed(records) if table.key_of(record.keys) == key), None)
 
 
 async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:

@@ -160,23 +160,33 @@ class _Transaction:
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
         self._current_until_ms = 0.0
         """Of the descriptions in the latest run of the body."""
+        self._looks_done = False
+        """The latest run was cancelled, but is a retry whose results are in place."""
 
     async def run(self, session: Session) -> list[Written] | None:
         # Transactions that name the same keys share one commit. So the writers of a shard name only its head.
         heads = sorted({head for head in self._heads if head is not None})
-        results = await transact(session, heads or self._keys, self._body)
+        try:
+            results = await transact(session, heads or self._keys, self._body)
+        except Cancelled:
+            if self._looks_done:  # The first attempt may be why the condition fails.
+                await self._record_all_late(session, None)
+            raise
+        await self._record_all_late(session, results)
+        return results
+
+    async def _record_all_late(self, session: Session, results: list[Written] | None) -> None:
         is_late = session.database.clock.monotonic_ms() >= self._current_until_ms
         for at, write in enumerate(self._writes):
             if write.kind != CHECK:
                 await self._record_late(session, write, None if results is None else results[at], is_late)
-        return results
 
     async def _record_late(self, session: Session, write: Write, written: Written | None, is_late: bool) -> None:
-        """Add the record that a new stream may lack. `written` is None if the guard has stopped the write."""
+        """Add the record that a new stream may lack. `written` is None if an earlier attempt has stopped the write."""
         table = write.table
         is_repeat = written is None or (write.is_retry and written.old == written.new)
         if is_repeat and _has_new_stream(session, table):
-            await late_writes.record(session, table, write.item)
+            await late_writes.record_retry(session, self._catalog, table, write.item)
         if is_late and is_repeat:
             await late_writes.record_if_missed(session, self._catalog, table, write.item)
         elif is_late and written is not None and written.old != written.new:
@@ -210,16 +220,27 @@ class _Transaction:
     async def _decide(self, inside: Session) -> list[Written]:
         results: list[Written] = []
         errors: list[TableError | None] = []
+        olds = []
         for write, key in zip(self._writes, self._item_keys, strict=True):
             old = await load(inside, key, ITEMS)
+            olds.append(old)
             try:
                 results.append(Written(old, _after(write, old)))
                 errors.append(None)
             except TableError as error:
                 errors.append(error)
         if any(errors):
+            self._looks_done = all(map(_is_in_place, self._writes, olds))
             raise Cancelled(errors)
         return results
+
+
+def _is_in_place(write: Write, item: Item | None) -> bool:
+    """True if the write is a retry, and would change nothing without its condition."""
+    try:
+        return write.is_retry and _after(write._replace(condition=None), item) == item
+    except TableError:
+        return False
 
 
 def _has_new_stream(session: Session, table: Table) -> bool:

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from quorate.api.dynamodb.service import Reply
+from quorate.core.tables import limits
+from quorate.data.tables import streams
 from quorate.data.tables.receipts import Attempt
 from tests.unit.api.dynamodb.test_protection import BUCKET, call
 from tests.unit.api.dynamodb.test_streams import stream
@@ -156,6 +158,86 @@ def test_a_retry_does_not_repeat_a_record(filled: TableCluster, view: str, write
         filled.ask("PutItem", Item=item(pk="x" * 2_000, n=number))
     attempt(3, is_retry=True)
     assert recorded() == 1
+
+
+def done(cluster: TableCluster, write: str, key: str, node: int, is_retry: bool) -> Reply:
+    replies = send(cluster, write, key, node, is_retry)
+    cluster.until(lambda: replies)
+    return replies[0]
+
+
+def fill_pages(cluster: TableCluster, count: int) -> None:
+    """Each of these records ends a page."""
+    for first in range(0, count, 20):
+        large = [item(pk=f"large {first + at}", text="x" * limits.STREAM_PAGE_BYTES) for at in range(20)]
+        cluster.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in large]})
+
+
+def recorded_keys(cluster: TableCluster, arn: str) -> list[str]:
+    return [key for record in cluster.records(arn) if (key := record["dynamodb"]["Keys"]["pk"]["S"]) in KEYS]
+
+
+@pytest.mark.parametrize("remembered_bytes", [0, limits.STREAM_HASHES_BYTES_MAX])
+def test_a_retry_finds_a_record_that_is_far_back(
+    filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
+) -> None:
+    monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)
+    done(filled, "put", "3", 1, is_retry=False)
+    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    filled.ask("PutItem", Item=item(pk="0", n=7))
+    fill_pages(filled, 20)
+    writes = {"0": "put", "1": "delete", "2": "addition"}
+    for key, write in writes.items():
+        done(filled, write, key, 1, is_retry=False)
+    fill_pages(filled, 280)
+    for key, write in [*writes.items(), ("3", "put"), ("3", "put")]:
+        assert done(filled, write, key, 3, is_retry=True).status == 200
+    assert recorded_keys(filled, arn) == ["0", "0", "1", "2", "3"]
+
+
+def test_retries_at_one_node_read_each_page_once(filled: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    for key in KEYS:
+        done(filled, "put", key, 1, is_retry=False)
+    filled.ask("UpdateTable", 2, **stream())
+    fill_pages(filled, 40)
+    read, genuine = [], streams.page_records
+
+    def page_records(session: Any, head: Any, number: int) -> Any:
+        read.append(number)
+        return genuine(session, head, number)
+
+    monkeypatch.setattr(streams, "page_records", page_records)
+    retries = [send(filled, "put", key, 3, is_retry=True) for key in KEYS]
+    filled.until(lambda: all(retries))
+    assert sorted(read) == list(range(40))
+
+
+def test_a_retried_delete_of_an_item_that_never_existed_has_no_record(filled: TableCluster) -> None:
+    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    for node in (1, 2):
+        assert done(filled, "delete", "absent", node, is_retry=node > 1).status == 200
+    assert filled.records(arn) == []
+
+
+def test_a_retry_that_fails_its_own_condition_gives_the_stream_its_first_attempt(filled: TableCluster) -> None:
+    done(filled, "conditional put", "0", 1, is_retry=False)
+    filled.ask("PutItem", Item=item(pk="1", n=2))
+    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    for key, node in [("0", 2), ("0", 3), ("1", 3)]:
+        assert done(filled, "conditional put", key, node, is_retry=True).error == "ConditionalCheckFailedException"
+    assert recorded_keys(filled, arn) == ["0"]
+
+
+def test_a_retry_is_refused_if_a_record_of_release_0_2_may_be_its_own(
+    filled: TableCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
+    with monkeypatch.context() as old_release:
+        old_release.setattr(streams, "_digest", lambda _: 0)
+        done(filled, "put", "0", 1, is_retry=False)
+    assert done(filled, "put", "0", 2, is_retry=True).status == 500
+    filled.keep_up()
+    assert recorded_keys(filled, arn) == ["0"]
 
 
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
