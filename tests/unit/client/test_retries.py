@@ -290,3 +290,12 @@ def test_the_outcome_is_true(kinds: list[FailureKind], kind_of_call: str, nodes:
     assert isinstance(caught.value, OutcomeUnknown) == may_be_done
     if command.safety is Safety.ONCE:
         assert not any(kind in MAY_BE_DONE for kind in made[:-1])
+
+
+def test_an_attempt_that_the_deadline_cuts_short_does_not_hide_the_reason() -> None:
+    _, operation = start(put(), nodes=1)
+    node, limit_ms = asked(operation)
+    operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)
+    operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "no connection within 3 ms"), 3.0, TIMEOUT_MS)
+    with pytest.raises(Unavailable, match="another cluster"):
+        operation.next(TIMEOUT_MS)

@@ -51,6 +51,8 @@ from quorate.core.limits import (
 
 _REASONS_SHOWN: Final = 12
 """In the message of an error."""
+_TIMER_ERROR_MS: Final = 1
+"""uvloop rounds its timers to milliseconds."""
 
 
 class RetryBudget:
@@ -185,7 +187,9 @@ class Operation(Generic[NodeT]):
             return  # Others get their replies, so its turn will come.
         self._attempts += 1
         self._tried.append(node)
-        self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
+        # An attempt that the deadline has cut short says less about the node than an earlier one.
+        if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
+            self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
         self._failure = failure
         if failure.kind in (FailureKind.REFUSED, FailureKind.WRONG_TYPE, FailureKind.FORBIDDEN):
             raise self._ending()
