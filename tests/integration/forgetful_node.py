@@ -9,6 +9,7 @@ import sys
 from typing import Any, cast
 
 from quorate.core.ports import Engine, Space
+from quorate_testing.sim.register_client import BUCKET_REGISTERS
 from quorate_testing.trials.node import main
 
 FORGOTTEN_MAX = 5
@@ -24,8 +25,9 @@ class Forgetful:
         return getattr(self._engine, name)
 
     def close(self) -> None:
-        keys = [key for key, _ in self._engine.scan(Space.DATA, b"", b"\xff")][:FORGOTTEN_MAX]
-        self._engine.write([(Space.DATA, key, None) for key in keys])
+        # A trial does not compare the replicas of keys without conflicts.
+        keys = [key for key, _ in self._engine.scan(Space.DATA, b"", b"\xff") if BUCKET_REGISTERS not in key]
+        self._engine.write([(Space.DATA, key, None) for key in keys[:FORGOTTEN_MAX]])
         self._engine.close()
 
 

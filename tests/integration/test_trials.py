@@ -19,18 +19,37 @@ from quorate.core.ports import Space
 from quorate_testing.trials.__main__ import document_of, main
 from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.judgement import open_stores, stored_in
-from quorate_testing.trials.nemesis import NEMESES
+from quorate_testing.trials.nemesis import NEMESES, Scene, pause
 from quorate_testing.trials.run import Options, Report, run_trial
+from tests.conftest import EVENT_TIMEOUT_S
 from tests.programs import need
 
 pytestmark = pytest.mark.integration
 
 CYCLES = {"kill": 2, "disk-full": 2, "network": 3, "clock": 3}
 CLIENTS = 8
+ENOUGH = {"put ok": 60, "register written": 150}
+"""Operations by which a planted fault has surely shown."""
 
 
 def run(trial: str, cycles: int = 1, **options: Any) -> Report:
     return asyncio.run(run_trial(Options(trial, seed=11, cycles=cycles, clients=CLIENTS, **options)))
+
+
+@pytest.fixture
+def scenes(monkeypatch: pytest.MonkeyPatch) -> list[Scene]:
+    """Has the trial "pause" go on until its clients have done `ENOUGH`, however slow the machine is."""
+    played: list[Scene] = []
+
+    async def pause_and_go_on(scene: Scene) -> None:
+        played.append(scene)
+        await pause(scene)
+        async with asyncio.timeout(EVENT_TIMEOUT_S):
+            while any(scene.workload.counts.get(what, 0) < least for what, least in ENOUGH.items()):
+                await scene.load(0.1, 0.1)
+
+    monkeypatch.setitem(NEMESES, "pause", pause_and_go_on)
+    return played
 
 
 @pytest.mark.slow
@@ -64,13 +83,14 @@ def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
 
 
 @pytest.mark.slow
-def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen() -> None:
+def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen(scenes: list[Scene]) -> None:
     taken: list[bytes] = []
 
     def take_one_away(cluster: RealCluster) -> None:
         with ExitStack() as stack:
             engines = open_stores(cluster, stack)
-            key = next(key for key in stored_in(engines[1], Space.DATA) if b"hot" in key)
+            acknowledged = {write.storage_key for write in scenes[0].workload.writes if write.acks}
+            key = next(key for key in stored_in(engines[1], Space.DATA) if b"hot" in key and key in acknowledged)
             taken.append(key)
             for engine in engines.values():
                 engine.write([(Space.DATA, key, None)])
@@ -83,6 +103,7 @@ def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("scenes")
 def test_a_store_that_forgets_is_seen() -> None:
     program = Path(__file__).with_name("forgetful_node.py")
     report = run("pause", node_command=(sys.executable, str(program)))
@@ -92,6 +113,7 @@ def test_a_store_that_forgets_is_seen() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("scenes")
 def test_a_key_without_conflicts_that_is_not_linearizable_is_seen() -> None:
     program = Path(__file__).with_name("unconditional_node.py")
     report = run("pause", node_command=(sys.executable, str(program)))

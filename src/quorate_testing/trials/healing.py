@@ -20,6 +20,7 @@ REPAIR_LIMIT_S: Final = 180.0
 REPAIR_ROUNDS_MAX: Final = 5
 STATUS_INTERVAL_S: Final = 0.2
 RUNNING: Final = ("verifying", "comparing")
+RECONNECT_LIMIT_S: Final = 30.0
 
 
 async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
@@ -44,20 +45,39 @@ async def settle(cluster: RealCluster) -> None:
 
 
 async def repair(node: RealNode, password: str) -> int:
-    """One pass of anti-entropy by `node`; gives how many records moved. Raises `TrialError` if it is not complete."""
+    """One pass of anti-entropy by `node`; gives how many records moved. Raises `TrialError` if it is not complete.
+
+    Suspicions outlast a fault, and a connection may still be given up after it. Then the pass is repeated.
+    """
+    deadline, moved = time.monotonic() + RECONNECT_LIMIT_S, 0
+    while True:
+        found = await _pass(node, password)
+        if found["damaged"]:
+            raise TrialError(
+                f"the repair of {node.name} found {found['damaged']} damaged records, but none was damaged"
+            )
+        moved += int(found["received"]) + int(found["sent"])
+        if found["complete"]:
+            return moved
+        if not any(map(_is_away, found["peers"].values())) or time.monotonic() > deadline:
+            raise TrialError(f"the repair of {node.name} is not complete: {found}")
+        await asyncio.sleep(STATUS_INTERVAL_S)
+
+
+def _is_away(peer: dict[str, Any]) -> bool:
+    return peer["state"] == "unreachable" or peer.get("reason") == "the connection was lost"
+
+
+async def _pass(node: RealNode, password: str) -> dict[str, Any]:
     address = node.member.client_address
     deadline = time.monotonic() + REPAIR_LIMIT_S
     # A node that is at work answers after a moment, so this loop does not spin.
-    found = await ask(address, password, "KV.REPAIR", "START")
+    found: dict[str, Any] = await ask(address, password, "KV.REPAIR", "START")
     while found["state"] in RUNNING:
         if time.monotonic() > deadline:
             raise TrialError(f"the repair of {node.name} did not end within {REPAIR_LIMIT_S:g} s: {found}")
         found = await ask(address, password, "KV.REPAIR", "STATUS")
-    if not found["complete"]:
-        raise TrialError(f"the repair of {node.name} is not complete: {found}")
-    if found["damaged"]:
-        raise TrialError(f"the repair of {node.name} found {found['damaged']} damaged records, and nobody did damage")
-    return int(found["received"]) + int(found["sent"])
+    return found
 
 
 async def report(cluster: RealCluster, about: RealNode, asked: RealNode | None = None) -> dict[str, Any]:
