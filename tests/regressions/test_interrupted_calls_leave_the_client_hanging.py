@@ -97,13 +97,14 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
 
 
 def test_connecting_may_be_interrupted_anywhere() -> None:
+    of_other_tests = set(threading.enumerate())
     with FakeCluster(1) as cluster:
         instruction = 0
         while interrupted(lambda: quorate.connect(cluster.seeds).close(), instruction, in_the_client, Interrupted):
             instruction += 7
         assert instruction > 100
         gc.collect()
-        for thread in threading.enumerate():
+        for thread in set(threading.enumerate()) - of_other_tests:
             if thread.name == "quorate-client" and thread.is_alive():  # Not one that was interrupted as it started.
                 thread.join(10)
                 assert not thread.is_alive()

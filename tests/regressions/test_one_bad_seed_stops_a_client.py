@@ -20,7 +20,7 @@ from quorate.client.connections import dns
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from tests.conftest import Cluster
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected, unless_stalled
 
 pytestmark = pytest.mark.parametrize("flavour", ["sync", "async"])
 
@@ -157,7 +157,7 @@ def test_an_outcome_stays_unknown_however_long_the_call_goes_on(flavour: str) ->
             with pytest.raises(OutcomeUnknown, match="lost"):
                 await db.bucket("b").put("k", 1)
             with pytest.raises(Unavailable):
-                await db.bucket("b").put("k", 1)
+                await unless_stalled(lambda: db.bucket("b").put("k", 1))
 
     with FakeCluster(2) as cluster:
         asyncio.run(main(cluster))

@@ -1,12 +1,15 @@
 """One way to drive both clients: the synchronous one behind a proxy that makes every call on a thread."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
 import quorate
 import quorate.aio
+
+PATIENT_MS = 20_000
+"""For tests that count requests. A client repeats a request after an eighth of its time limit."""
 
 
 class OnThread:
@@ -40,6 +43,21 @@ class OnThread:
 async def each(items: Any) -> AsyncIterator[Any]:
     for item in await asyncio.to_thread(list, items):
         yield item
+
+
+async def unless_stalled(write: Callable[[], Awaitable[object]]) -> None:
+    """Make a write that the nodes refuse until its deadline; again if one of its attempts timed out.
+
+    The last attempt has only 50 ms. If it takes longer, the client rightly reports an unknown outcome.
+    """
+    for _ in range(5):
+        try:
+            await write()
+            return
+        except quorate.OutcomeUnknown as error:
+            if "no answer within" not in str(error):
+                raise
+    raise AssertionError("an attempt timed out each time")
 
 
 @asynccontextmanager

@@ -14,7 +14,7 @@ from quorate.client.wire.protocol import AttemptFailure, FailureKind
 from quorate.core.limits import RECONNECT_DELAY_MAX_MS
 from tests.unit.client.test_routing import ring_of
 from tests.unit.client_fakes import HANG, FakeCluster
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import PATIENT_MS, connected
 
 REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 
@@ -85,7 +85,7 @@ def play(flavour: str, scenario: Callable[[Any, FakeCluster], Any], unreachable:
     async def main(cluster: FakeCluster) -> None:
         cluster.ring = cluster.ring_of(cluster.nodes[1:])
         unreachable(cluster)
-        async with connected(flavour, cluster.nodes[0].address, timeout_ms=400) as db:
+        async with connected(flavour, cluster.nodes[0].address, timeout_ms=PATIENT_MS) as db:
             await scenario(db, cluster)
 
     with FakeCluster(3) as cluster:

@@ -13,7 +13,7 @@ from quorate.client.connections.handshake import Handshake
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
 from quorate.core.errors import Unavailable
 from tests.unit.client_fakes import CLUSTER_ID, HANG, FakeCluster, FakeNode
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import PATIENT_MS, connected
 
 NOT_SENT, REFUSED, MALFORMED = FailureKind.NOT_SENT, FailureKind.REFUSED, FailureKind.MALFORMED
 OURS, THEIRS = CLUSTER_ID.encode(), b"d" * 32
@@ -82,7 +82,7 @@ def test_answers_that_close_the_connection(
 @both
 def test_every_connection_asks_at_first(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds) as db:
+        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
             (source,) = [node for node in cluster.nodes if node.commands]
             assert [arguments[0] for arguments in source.commands if arguments[0] != b"KV.CLUSTER"] == [
                 b"KV.RING",

@@ -13,7 +13,7 @@ from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerErr
 from quorate.core.keyspace import slot_of_name
 from quorate.core.ring.preference import PreferenceLists
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, got, options
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import PATIENT_MS, connected, unless_stalled
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
@@ -29,7 +29,9 @@ def play(flavour: str) -> Callable[..., None]:
 
     def run(scenario: Scenario, nodes: int = 3, password: str | None = None, **named: Any) -> None:
         async def main(cluster: FakeCluster) -> None:
-            async with connected(flavour, cluster.seeds, password=password, **named) as db:
+            async with connected(
+                flavour, cluster.seeds, password=password, **{"timeout_ms": PATIENT_MS, **named}
+            ) as db:
                 await scenario(db, cluster)
 
         with FakeCluster(nodes, password=password) as cluster:
@@ -129,7 +131,7 @@ def test_requests_go_straight_to_replicas(play) -> None:
 
 def test_a_bucket_with_one_replica_is_routed_to_it(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds) as db:
+        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
             for index in range(30):
                 await db.bucket("single").put(f"k{index}", b"")
         for node in cluster.nodes:
@@ -215,7 +217,7 @@ def test_what_the_nodes_say_of_missing_replicas_reaches_the_caller(play) -> None
         for node in cluster.nodes:
             node.script = on(b"KV.PUT", b"-UNAVAILABLE 1 of 2 replicas answered; n2, n3 did not\r\n")
         with pytest.raises(Unavailable, match="n2, n3 did not"):
-            await db.bucket("b").put("k", b"")
+            await unless_stalled(lambda: db.bucket("b").put("k", b"", timeout_ms=1_000))
 
     play(scenario)
 
@@ -228,7 +230,7 @@ def test_overload_is_waited_out(play) -> None:
         for node in cluster.nodes:
             node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=4000 shed\r\n")
         with pytest.raises(Overloaded) as caught:
-            await db.bucket("b").put("k", b"")
+            await db.bucket("b").put("k", b"", timeout_ms=4_000)
         assert caught.value.retry_after_ms == 4000
 
     play(scenario)
@@ -363,7 +365,7 @@ def test_a_request_under_way_at_a_node_that_leaves_is_answered_by_it(flavour: st
             asked.set()
             return HANG
 
-        async with connected(flavour, cluster.seeds, timeout_ms=8_000) as db:
+        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
             for node in cluster.nodes:
                 node.script = slow
             put = asyncio.ensure_future(db.bucket("b").put("k", b""))
@@ -496,7 +498,7 @@ def test_documents(play) -> None:
         with pytest.raises(PeerError):
             await db.bucket("b").keys_page()
 
-    play(scenario)
+    play(scenario, timeout_ms=1_000)
 
 
 def test_a_closed_client_says_so(play) -> None:

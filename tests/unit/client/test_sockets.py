@@ -50,6 +50,7 @@ def test_a_connection_with_a_reply_outstanding_is_not_used_again() -> None:
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: HANG if b"b:first" in arguments else None
         node = SocketNode(cluster.nodes[0].address)
+        assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"  # Connecting may take more than 30 ms.
         assert node.exchange(get_command(b"b", "first", None), 30.0, Handshake).kind is FailureKind.TIMED_OUT
         assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"
         assert cluster.nodes[0].connections_made == 2
@@ -63,7 +64,7 @@ def test_the_sockets_of_a_node_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
         arrived = threading.Event()
         cluster.nodes[0].script = lambda arguments: (arrived.set(), HANG)[1] if arguments[0] == b"KV.GET" else None
         node = SocketNode(cluster.nodes[0].address)
-        holder = threading.Thread(target=node.exchange, args=(get_command(b"b", "k", None), 300.0, Handshake))
+        holder = threading.Thread(target=node.exchange, args=(get_command(b"b", "k", None), 2_000.0, Handshake))
         holder.start()
         assert arrived.wait(10)
         refused = node.exchange(ping_command(), 20.0, Handshake)

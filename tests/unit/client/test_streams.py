@@ -351,7 +351,10 @@ def test_a_call_that_cannot_use_its_room_passes_it_on() -> None:
     asyncio.run(main())
 
 
-def test_one_connection_carries_all_as_long_as_its_replies_come() -> None:
+@pytest.mark.sources
+def test_one_connection_carries_all_as_long_as_its_replies_come(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(streams, "HELD_UP_AFTER_MS", 10_000)  # A stall of this process holds up no connection.
+
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=10_000) as db:
             bucket = db.bucket("b")
