@@ -197,12 +197,13 @@ def test_both_halves_take_writes_and_nothing_is_lost(sides: tuple[Side, Side], s
 def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple[Side, Side], split: Cluster) -> None:
     """Two clients on each side, through different nodes, change the same keys at the same time."""
     left, right = sides
-    links = {n: (left if n <= 2 else right).do(partial(Link, split.address(n), PASSWORD)) for n in (1, 2, 3, 4)}
-    a, b = links[1], links[3]
+    every = {n: (left if n <= 2 else right).do(partial(Link, split.address(n), PASSWORD)) for n in (1, 2, 3, 4, 5)}
+    links, a = {n: every[n] for n in (1, 2, 3, 4)}, every[1]
     counters = [f"pages:visits-{number}" for number in range(KEYS)]
     sets = [key for key in (f"pages:tags-{number}" for number in range(3 * KEYS)) if on_both_sides(a, key)]
     for key in sets:
         a.command("SADD", key, "base", *[f"old-{n}" for n in links], "disputed")
+    eventually("both sides have the sets", lambda: differing(a, sets) == [])
 
     done, unknown = Counter[tuple[str, int]](), Counter[tuple[str, int]]()
 
@@ -225,7 +226,7 @@ def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple
     left.cut_off(right)
     right.cut_off(left)
     all_together(count)  # Nobody has noticed yet, so some increments go to a node that never answers.
-    eventually("both sides notice", lambda: seen_down(a) == {"n3", "n4", "n5"} and seen_down(b) == {"n1", "n2"})
+    eventually("all nodes notice", lambda: all(seen_down(link) == other_side(n) for n, link in every.items()))
     lost = unknown.copy()
     all_together(count, times=3)
     all_together(change)
@@ -243,6 +244,10 @@ def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple
             least = sum([done[key, n] for n in links])
             assert least <= int(link.command("GET", key)) <= least + sum([unknown[key, n] for n in links])
         assert {key: sorted(link.command("SMEMBERS", key)) for key in sets} == dict.fromkeys(sets, members)
+
+
+def other_side(number: int) -> set[str]:
+    return {"n3", "n4", "n5"} if number <= 2 else {"n1", "n2"}
 
 
 def all_together(work: Callable[[int], None], times: int = 1) -> None:

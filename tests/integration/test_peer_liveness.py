@@ -36,6 +36,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
             for turn in range(40):
                 accepted += peer.transport.send(2, message)
                 if turn % 3 == 0:
+                    raw.write(PING)  # Encrypting all this may take longer than a peer may be silent.
                     await asyncio.sleep(0)
             state = peer.transport.peer_states()[2]
             assert 0 < state["output_bytes"] <= PEER_OUTPUT_BYTES_MAX

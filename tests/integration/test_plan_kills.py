@@ -84,10 +84,12 @@ def transfers(cluster: Cluster, node: int) -> dict[str, Any]:
     return document
 
 
-def under_way(cluster: Cluster, node: int) -> dict[str, Any]:
-    """The plan, as soon as it has begun."""
-    eventually("the plan has begun", lambda: transfers(cluster, node)["plan"] is not None)
-    return transfers(cluster, node)
+def held_plan(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> subprocess.Popen[bytes]:
+    """Have n1 begin the join while the newcomer is stopped. Otherwise the plan could end before it is seen."""
+    newcomer.process.stop()  # It is known as a candidate, and hears of nothing any more.
+    command = begin(cluster, 1)
+    eventually("the plan has begun", lambda: transfers(cluster, seen_by)["plan"] is not None)
+    return command
 
 
 def finished(cluster: Cluster, node: int) -> None:
@@ -107,8 +109,8 @@ def names(cluster: Cluster, node: int) -> list[str]:
 
 def test_the_newcomer_dies_and_goes_on_where_it_was(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
-    command = begin(cluster, 1)
-    under_way(cluster, 2)
+    command = held_plan(cluster, node, 2)
+    node.process.cont()
     node.process.wait_for("ready")
     node.process.kill()
     for number in range(20):
@@ -125,9 +127,7 @@ def test_the_newcomer_dies_and_goes_on_where_it_was(joining: tuple[Cluster, Newc
 
 def test_a_newcomer_that_dies_is_taken_back_and_may_try_again(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
-    node.process.stop()  # It is known as a candidate, and hears of nothing any more.
-    command = begin(cluster, 1)
-    under_way(cluster, 2)
+    command = held_plan(cluster, node, 2)
     node.process.kill()
     for number in range(20):
         writer.put(f"key{number}")
@@ -147,9 +147,9 @@ def test_a_newcomer_that_dies_is_taken_back_and_may_try_again(joining: tuple[Clu
 @pytest.mark.parametrize("victim", [pytest.param(1, marks=pytest.mark.slow), 2])
 def test_whoever_proposed_the_plan_or_fills_it_dies(joining: tuple[Cluster, Newcomer, Writer], victim: int) -> None:
     """n1 is the node that the command was given to, n2 one of the sources."""
-    cluster, _, writer = joining
-    begin(cluster, 1)
-    under_way(cluster, 3)
+    cluster, node, writer = joining
+    held_plan(cluster, node, 3)
+    node.process.cont()
     cluster.node(victim).kill()
     for number in range(20):
         writer.put(f"key{number}")
@@ -161,9 +161,9 @@ def test_whoever_proposed_the_plan_or_fills_it_dies(joining: tuple[Cluster, Newc
 
 @pytest.mark.slow
 def test_a_node_dies_between_the_stages(joining: tuple[Cluster, Newcomer, Writer]) -> None:
-    cluster, _, writer = joining
-    begin(cluster, 1)
-    under_way(cluster, 3)
+    cluster, node, writer = joining
+    held_plan(cluster, node, 3)
+    node.process.cont()
     deadline = time.monotonic() + PLAN_TIMEOUT_S
     while time.monotonic() < deadline and transfers(cluster, 3).get("stage") in ("connect", "read old"):
         pass

@@ -88,8 +88,11 @@ def test_another_zone_or_weight_is_reported_with_its_command(node: Configured) -
     for command in (["relocate", "n1", "--zone=b"], ["weight", "n1", "2"]):
         done = run_cli(*command, "--yes", "--node", node.client_address)
         assert done.returncode == 0, done.stderr
+    before = len(node.process.log())
     os.kill(node.process.pid, signal.SIGHUP)
-    eventually("nothing is left to do", lambda: node.process.log().splitlines()[-1].endswith("nothing has changed"))
+    eventually("nothing is left to do", lambda: "nothing has changed\n" in node.process.log()[before:])
+    assert node.put(1) == 204  # It has finished reloading.
+    assert "To apply this" not in node.process.log()[before:]
 
 
 def test_what_needs_a_restart_is_reported_each_time(node: Configured) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import http.client
+from collections.abc import Callable
+from functools import partial
 
 import pytest
 
@@ -23,6 +25,14 @@ def status_of(address: str, method: str, path: str, body: bytes | None = None) -
         connection.close()
 
 
+def is_refused(write: Callable[[], object]) -> bool:
+    """False if an attempt timed out, as the last one does after 50 ms: then the client cannot know the outcome."""
+    with pytest.raises((quorate.Unavailable, quorate.OutcomeUnknown)) as caught:
+        write()
+    assert caught.type is not quorate.OutcomeUnknown or "no answer within" in str(caught.value)
+    return caught.type is not quorate.OutcomeUnknown
+
+
 def test_without_replicas_puts_are_accepted_and_removals_are_not_done(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
     with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
@@ -41,8 +51,7 @@ def test_without_replicas_puts_are_accepted_and_removals_are_not_done(make_clust
     with quorate.connect(fallback.client_address, timeout_ms=1_000) as db:
         bucket = db.bucket("b")
         for removal in (lambda: bucket.delete("k"), lambda: bucket.put("k", "brief", ttl=1)):
-            with pytest.raises(quorate.Unavailable):
-                removal()
+            eventually("the removal is refused", partial(is_refused, removal))
         bucket.delete("k", context, timeout_ms=10_000)
 
     for number in replicas:

@@ -8,10 +8,11 @@ from itertools import islice
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.cli.connections.link import Link
 from quorate.core.ports import Space, WriteOperation
 from quorate.node.storage.tree_documents import remove_trees
 from tests.conftest import MakeCluster
-from tests.settled import eventually
+from tests.settled import differing, eventually, wait_until_hints_are_home
 
 pytestmark = pytest.mark.integration
 
@@ -25,6 +26,9 @@ def test_repair_brings_back_what_a_disk_lost_or_had_flipped(make_cluster: MakeCl
     path.write_bytes(rows)
     done = cluster.cli("import", "b", str(path), "--key", "id")
     assert done.returncode == 0, done.stderr.decode()
+    with Link(cluster.address()) as link:  # Otherwise n2 could get a lost record from a hint.
+        eventually("n2 has all keys", lambda: differing(link, [f"b:k{number}" for number in range(KEYS)]) == [])
+        wait_until_hints_are_home(link)
     cluster.node(2).terminate()
     engine = RocksDbEngine(
         cluster.plan.data_path(cluster.plan.cluster.ring.members[1]) / "store", lambda callback: None

@@ -42,13 +42,14 @@ class Clients:
         with connect(self.cluster, node) as client:
             while not self.stopped.is_set():
                 number = next(self.numbers)
-                token = b"%d" % number
+                token, appended = b"%d" % number, False
                 try:
                     client.append(f"last:log{number % KEYS}", token + b",")
+                    appended = True
                     self.appended.append(token)
                     self.taken.append(client.getset(f"last:slot{number % KEYS}", token))
                 except redis.RedisError as error:
-                    if token not in self.appended[-1_000:] and str(error).startswith(("UNAVAILABLE", "OVERLOADED")):
+                    if not appended and str(error).startswith(("UNAVAILABLE", "OVERLOADED")):
                         self.refused.append(token)
                     self.stopped.wait(0.002)
 

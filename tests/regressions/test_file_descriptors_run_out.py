@@ -16,6 +16,7 @@ import pytest
 import redis
 
 from tests.conftest import Cluster
+from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
@@ -55,7 +56,8 @@ def test_ten_times_as_many_connections_as_files(cluster: Cluster, many_files_her
             for index in range(20):
                 assert client.set(f"files:{group}-{index}", VALUE), "who was there before goes on being served"
         assert client.get("files:before") == VALUE
-    assert cluster.cli("put", "files", "after", "v", node=1).returncode == 0, "there is room again"
+    # The node has yet to accept and close the connections in its backlog.
+    eventually("there is room again", lambda: cluster.cli("put", "files", "after", "v", node=1).returncode == 0)
     assert "fenced" not in victim.log()
     assert "Traceback" not in victim.log()
     victim.kill()

@@ -46,7 +46,7 @@ def rows_in(copy: Path) -> dict[Space, int]:
 @pytest.mark.slow
 def test_copies_under_load_have_all_that_was_written_before(engine: RocksDbEngine, tmp_path: Path) -> None:
     written = 0
-    stop = threading.Event()
+    stop, wrote = threading.Event(), threading.Event()
 
     def write() -> None:
         nonlocal written
@@ -54,12 +54,16 @@ def test_copies_under_load_have_all_that_was_written_before(engine: RocksDbEngin
             rows = [number.to_bytes(8, "big") for number in range(written, written + ROWS_PER_BATCH)]
             engine.write([(space, row, row * 30) for row in rows for space in (Space.DATA, Space.HINTS)])
             written += ROWS_PER_BATCH
+            wrote.set()
 
     writer = threading.Thread(target=write)
     writer.start()
     before = []
     try:
         for number in range(COPIES):
+            while before and written == before[-1]:  # The writer may have had no processor during a whole copy.
+                assert wrote.wait(60)
+                wrote.clear()
             before.append(written)
             engine.copy_to(tmp_path / f"copy{number}")
     finally:
