@@ -40,7 +40,7 @@ _RECEIPT_BYTES: Final = 44
 _FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the item has changed too often since to tell; read the item"
 )
-_NO_RECEIPTS: Final = Failure(
+NO_RECEIPTS: Final = Failure(
     "unknown", "an earlier attempt may have been done; read the item. `quorate level raise` makes such retries safe"
 )
 _REPLY_LOST: Final = Failure("unknown", "an earlier attempt was done, but its reply was too large to keep")
@@ -95,7 +95,7 @@ async def update_once(
     """The reply to this attempt, or to an earlier one that was done. `reply_of` may run several times."""
     if catalog.node.level() < RECEIPTS_LEVEL:
         if attempt.is_retry:
-            raise Failed(_NO_RECEIPTS)
+            raise Failed(NO_RECEIPTS)
         return reply_of(await writes.write_one(session, catalog, write, needs_old=True))
     guard, attempt.has_receipt = _Guard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)

@@ -2,6 +2,8 @@
 
 A token is free again after ten minutes, by the nodes' clocks. The key also has the id of the request, and stays for a
 day. So a retry of that very request is recognised even if a clock is wrong by hours.
+
+A transaction without a token gets one that is named after its request, and stops only that request's other attempts.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ class Token(NamedTuple):
 
     name: bytes
     digest: str
-    """Of the request."""
+    """Of the request. Empty if the client has sent no token."""
     attempt: Attempt | None
     """Must be None below `RECEIPTS_LEVEL`."""
 
@@ -51,7 +53,7 @@ class Token(NamedTuple):
         if isinstance(used, _Use):
             if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):
                 return True
-            used = used.digest if inside.now_ms() - used.at_ms < TOKEN_LIFETIME_MS else None
+            used = used.digest if self.digest and inside.now_ms() - used.at_ms < TOKEN_LIFETIME_MS else None
         if used not in (None, self.digest):
             message = "The request uses the same client token as a previous, but non-identical request."
             raise TableError("IdempotentParameterMismatchException", message)

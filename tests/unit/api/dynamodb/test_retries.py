@@ -184,3 +184,14 @@ def test_a_token_stops_other_requests_for_ten_minutes(level: int) -> None:
     assert (statuses, client.count()) == ([200, 200, 400], 1)
     cluster.wait(hours=0.2)
     assert (transact(cluster, 1, receipts.Attempt("later", is_retry=True)), client.count()) == (200, 2)
+
+
+@pytest.mark.parametrize(("level", "statuses"), [(2, [200, 200, 500]), (3, [200, 200, 200])])
+def test_a_retried_transaction_without_a_token_counts_once(level: int, statuses: list[int]) -> None:
+    client = Client(cluster := TableCluster(level=level))
+    for node, status in enumerate(statuses, start=1):  # Of two first attempts, neither repeats the other.
+        attempt = receipts.Attempt("x", is_retry=node == 3)
+        replies = cluster.send("TransactWriteItems", {"TransactItems": [add("a", 1)]}, node, attempt=attempt)
+        cluster.until(lambda: replies)  # noqa: B023
+        assert replies[0].status == status
+    assert client.count() == 2
