@@ -159,6 +159,7 @@ def _record(call: Call, stream: Stream, name: str, position: int, record: stream
 _ARN: Final = Shape(str, 37, 1_024)
 _SHARD: Final = Shape(str, 28, 65)
 _LIMIT: Final = Shape(int, 1, _LISTED_MAX)
+_FILTER: Final = structure(Type=one_of("CHILD_SHARDS"), ShardId=_SHARD)
 _NEW_ITERATOR: Final = structure(
     "StreamArn",
     "ShardId",
@@ -173,7 +174,7 @@ OPERATIONS: Final = {
     "ListStreams": Operation(list_streams, structure(TableName=NAME, Limit=_LIMIT, ExclusiveStartStreamArn=_ARN)),
     "DescribeStream": Operation(
         describe_stream,
-        structure("StreamArn", StreamArn=_ARN, Limit=_LIMIT, ExclusiveStartShardId=_SHARD, ShardFilter=structure()),
+        structure("StreamArn", StreamArn=_ARN, Limit=_LIMIT, ExclusiveStartShardId=_SHARD, ShardFilter=_FILTER),
     ),
     "GetShardIterator": Operation(get_shard_iterator, _NEW_ITERATOR),
     "GetRecords": Operation(

@@ -159,6 +159,12 @@ async def describe_contributor_insights(call: Call, request: Document) -> Docume
     return {**request, "ContributorInsightsStatus": "DISABLED"}
 
 
+async def list_contributor_insights(call: Call, request: Document) -> Document:
+    if "TableName" in request:
+        await call.catalog.describe(call.session, request["TableName"])
+    return {"ContributorInsightsSummaries": []}
+
+
 async def get_resource_policy(call: Call, request: Document) -> Document:
     await _tagged(call, request)
     raise TableError(
@@ -175,13 +181,13 @@ async def describe_endpoints(call: Call, request: Document) -> Document:
     return {"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": _ENDPOINT_MINUTES}]}
 
 
-def _nothing_listed(member: str) -> Operation:
+def _nothing_listed(member: str, **parameters: Shape) -> Operation:
     """A listing of something that cannot be created here."""
 
     async def run(call: Call, request: Document) -> Document:
         return {member: []}
 
-    return Operation(run, structure())
+    return Operation(run, structure(**parameters))
 
 
 _TABLE_NAME: Final = replace(TABLE_NAME, name_check="utf-16")
@@ -249,7 +255,9 @@ _BACKUPS: Final = structure(
     "TableName",
     "PointInTimeRecoverySpecification",
     TableName=TABLE_NAME,
-    PointInTimeRecoverySpecification=structure("PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG),
+    PointInTimeRecoverySpecification=structure(
+        "PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG, RecoveryPeriodInDays=Shape(int, 1, 35)
+    ),
 )
 OPERATIONS: Final = {
     "CreateTable": Operation(create_table, _CREATE, is_audited=True),
@@ -271,9 +279,13 @@ OPERATIONS: Final = {
     "GetResourcePolicy": Operation(get_resource_policy, structure("ResourceArn", **_ARN)),
     "DescribeLimits": Operation(describe_limits, structure()),
     "DescribeEndpoints": Operation(describe_endpoints, structure()),
-    "ListBackups": _nothing_listed("BackupSummaries"),
-    "ListExports": _nothing_listed("ExportSummaries"),
-    "ListImports": _nothing_listed("ImportSummaryList"),
-    "ListGlobalTables": _nothing_listed("GlobalTables"),
-    "ListContributorInsights": _nothing_listed("ContributorInsightsSummaries"),
+    "ListBackups": _nothing_listed(
+        "BackupSummaries", Limit=Shape(int, 1, _LISTED_MAX), BackupType=one_of("USER", "SYSTEM", "AWS_BACKUP", "ALL")
+    ),
+    "ListExports": _nothing_listed("ExportSummaries", MaxResults=Shape(int, 1, 25)),
+    "ListImports": _nothing_listed("ImportSummaryList", PageSize=Shape(int, 1, 25)),
+    "ListGlobalTables": _nothing_listed("GlobalTables", Limit=POSITIVE, ExclusiveStartGlobalTableName=NAME),
+    "ListContributorInsights": Operation(
+        list_contributor_insights, structure(TableName=TABLE_NAME, MaxResults=Shape(int, high=_LISTED_MAX))
+    ),
 }

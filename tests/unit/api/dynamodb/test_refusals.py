@@ -31,6 +31,9 @@ def indexed() -> TableCluster:
     [
         ("UpdateItem", {**KEY, "UpdateExpression": "REMOVE #n", "ExpressionAttributeNames": {"#n": LONG}}, "too large"),
         ("UpdateItem", {**KEY, "AttributeUpdates": {LONG: {"Value": {"N": "1"}}}}, "too large"),
+        ("ListBackups", {"Limit": 0}, "'limit' failed"),
+        ("ListContributorInsights", {"TableName": "absent"}, "^ResourceNotFound"),
+        ("DescribeStream", {"StreamArn": "a" * 37, "ShardFilter": {"Type": "ALL"}}, r"\[CHILD_SHARDS\]"),
         ("GetItem", {**KEY, "AttributesToGet": [""]}, "Empty attribute name"),
         ("DeleteItem", {**KEY, "ConditionExpression": "a = :v", **values(v="x" * 2**21)}, "exceeds max size"),
         ("UpdateItem", {**SET, "ConditionExpression": "attribute_exists(pk)", **values(v=1)}, "Type mismatch"),
