@@ -25,7 +25,7 @@ from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
-from quorate.client.wire.protocol import Command
+from quorate.client.wire.protocol import Command, Safety
 from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.ring.ring import Ring
@@ -413,7 +413,11 @@ class Bucket:
 
 
 async def _document(calls: AsyncCalls, command: Command) -> dict[str, Any]:
-    reply = await calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
+    timeout_ms = commands.patient_ms(calls.timeout_ms)
+    if command.safety is Safety.ONCE:
+        # An attempt gets half of the call's time, and a change that is not answered cannot be sent again.
+        timeout_ms = max(timeout_ms, 2 * commands.CLUSTER_TIMEOUT_MIN_MS)
+    reply = await calls.execute(command, b"", timeout_ms)
     return commands.object_of_reply(command, reply)
 
 
