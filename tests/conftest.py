@@ -26,7 +26,6 @@ from hypothesis.internal.conjecture import providers
 
 from quorate._compiled import COMPILED
 from quorate._process import settle_garbage_collector
-from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from quorate.core.errors import StartupError
 from quorate.core.ring.ring import Member
@@ -51,7 +50,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 os.environ.pop("COLUMNS", None)
 
 EVENT_TIMEOUT_S = 60.0
-SHARED_REQUEST_TIMEOUT_MS = 10_000
+PATIENT_TIMEOUT_MS = 10_000
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
@@ -185,13 +184,21 @@ class NodeProcess:
 
 
 class Cluster:
-    """A cluster of real processes on loopback. Nodes are numbered from 1."""
+    """A cluster of real processes on loopback. Nodes are numbered from 1.
 
-    def __init__(self, plan: LocalCluster) -> None:
+    Requests to a `patient` one outlast a stall of the machine. Use it unless the default time limit is under test.
+    """
+
+    def __init__(self, plan: LocalCluster, patient: bool = False) -> None:
         self.plan = plan
         self.members: list[Member] = plan.cluster.ring.members
+        options = []
+        if patient:
+            config = plan.path.with_suffix(".toml")
+            config.write_text(f"request_timeout_ms = {PATIENT_TIMEOUT_MS}\n")
+            options = ["--config", str(config)]
         self._nodes = {
-            member.number: NodeProcess(plan.start_command(member), plan.path / f"{member.name}.log")
+            member.number: NodeProcess([*plan.start_command(member), *options], plan.path / f"{member.name}.log")
             for member in self.members
         }
 
@@ -252,7 +259,9 @@ class Cluster:
 
 
 class MakeCluster(Protocol):
-    def __call__(self, nodes: int = 3, engine: str = "rocksdb", password: str | None = None) -> Cluster: ...
+    def __call__(
+        self, nodes: int = 3, engine: str = "rocksdb", password: str | None = None, patient: bool = False
+    ) -> Cluster: ...
 
 
 def run_cli(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
@@ -298,10 +307,10 @@ def clusters(path: Path) -> Iterator[MakeCluster]:
     """Makes clusters under `path`; closes all of them."""
     made: list[Cluster] = []
 
-    def make(nodes: int = 3, engine: str = "rocksdb", password: str | None = None) -> Cluster:
+    def make(nodes: int = 3, engine: str = "rocksdb", password: str | None = None, patient: bool = False) -> Cluster:
         folder = path / f"cluster{len(made)}"
         plan = plan_on_free_ports(folder, nodes=nodes, engine=engine, partitions=64, password=password)
-        cluster = Cluster(plan)
+        cluster = Cluster(plan, patient)
         made.append(cluster)
         cluster.start()
         return cluster
@@ -331,7 +340,7 @@ def signals_stay() -> Iterator[None]:
 
 @pytest.fixture
 def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
-    """A function that starts a cluster: (nodes=3, engine="rocksdb", password=None)."""
+    """A function that starts a cluster: (nodes=3, engine="rocksdb", password=None, patient=False)."""
     yield from clusters(tmp_path)
 
 
@@ -343,13 +352,6 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster of three nodes, for all tests of a module; leave it as you found it.
-
-    Its requests outlast a stall of the machine, because clients such as redis-py do not repeat them.
-    """
+    """A running, patient cluster of three nodes, for all tests of a module; leave it as you found it."""
     for make in clusters(tmp_path_factory.mktemp("shared")):
-        made = make()
-        for address in made.addresses:
-            with Link(address) as link:
-                link.command("CONFIG", "SET", "request_timeout_ms", SHARED_REQUEST_TIMEOUT_MS)
-        yield made
+        yield make(patient=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 from quorate.cli.connections.link import Link
 from quorate.core.documents import hints_document
@@ -21,15 +22,6 @@ def eventually(what: str, holds: Callable[[], bool]) -> None:
     while not holds():
         assert time.monotonic() < until, f"it did not come about that {what}"
         time.sleep(_ASK_AGAIN_S)
-
-
-def hints_kept(link: Link) -> int:
-    """By all nodes together; fails if one does not answer."""
-    document = hints_document(link.document("KV.STATUS"))
-    silent = [name for name, kept in document["nodes"].items() if kept is None]
-    assert silent == [], "a node that is silent may keep hints"
-    count: int = document["hints"]
-    return count
 
 
 def wait_for_all(link: Link, *, names: Iterable[str]) -> None:
@@ -47,17 +39,32 @@ def wait_until_hints_are_home(link: Link) -> None:
     """And until their homes know that there are no more: before that they say that they are being filled."""
 
     def home() -> bool:
-        members = link.document("KV.STATUS")["members"]
-        return hints_kept(link) == 0 and not any(member["report"].get("awaits_hints_from") for member in members)
+        status = link.document("KV.STATUS")
+        hints = hints_document(status)
+        if hints["hints"] or None in hints["nodes"].values():  # A silent node may keep hints.
+            return False
+        return not any(member["report"].get("awaits_hints_from") for member in status["members"])
 
-    eventually("all hints are home", home)
+    eventually("all nodes answer, and all hints are home", home)
+
+
+def replicas_of(link: Link, key: str) -> list[dict[str, Any]]:
+    """What each replica holds of `key`. KV.WHERE waits only half a second for a replica, and repairs nothing."""
+    replicas: list[dict[str, Any]] = []
+
+    def all_answer() -> bool:
+        replicas[:] = link.document("KV.WHERE", key)["replicas"]
+        return all(replica["state"] != "no answer" for replica in replicas)
+
+    eventually(f"all replicas of {key} answer", all_answer)
+    return replicas
 
 
 def differing(link: Link, keys: Sequence[str]) -> list[str]:
     """Those of `keys` ("bucket:key") that are not the same on all their replicas."""
     found = []
     for key in keys:
-        replicas = link.document("KV.WHERE", key)["replicas"]
+        replicas = replicas_of(link, key)
         if len({(replica["state"], replica.get("digest")) for replica in replicas}) != 1:
             found.append(
                 f"{key}: {[(replica['node'], replica['state'], replica.get('digest')) for replica in replicas]}"

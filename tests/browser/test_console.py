@@ -38,7 +38,7 @@ def driver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrom
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """One node: no request can time out while it waits for another process."""
     with contextmanager(clusters)(tmp_path_factory.mktemp("console")) as make:
-        cluster = make(nodes=1)
+        cluster = make(nodes=1, patient=True)
         assert cluster.cli("bucket", "set", "ordered", "conflicts=none").returncode == 0
         yield cluster
 
@@ -192,6 +192,7 @@ def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
     page.fill("bucket-field-ttl", "3600")
     page.click("bucket-save")
     page.until(lambda: "Changed" in page.text("bucket-result"), "it is changed")
+    page.until(lambda: "sessions" in page.text("bucket-list"), "the new row has moved the form")
     page["bucket-field-conflicts"].send_keys("lww")
     page.click("bucket-save")
     page.click("confirm-no")  # The change would drop siblings.

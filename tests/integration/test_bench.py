@@ -12,12 +12,13 @@ import pytest
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, Cluster
 
 pytestmark = pytest.mark.integration
-LOAD = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--json")
+LOAD = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--timeout-ms", "10000", "--json")
 
 
 def test_two_processes_add_up(shared_cluster: Cluster) -> None:
     run = ("--workload", "mixed,get", "--seconds", "1", "--warm-up", "0.2", "--windows", "0.5", "--bucket", "both")
-    done = shared_cluster.cli("bench", *run, *LOAD)
+    # On a schedule, operations count in the window in which they were due, so a stall empties none.
+    done = shared_cluster.cli("bench", *run, "--rate", "400", *LOAD)
     assert done.returncode == 0, done.stderr.decode()
     lines = [json.loads(line) for line in done.stdout.splitlines()]
     phases = {line["phase"]: line for line in lines if "at_s" not in line}
@@ -27,7 +28,7 @@ def test_two_processes_add_up(shared_cluster: Cluster) -> None:
         assert phases[phase]["errors"] == {}
         windows = [line for line in lines if line["phase"] == phase and "at_s" in line]
         assert [window["at_s"] for window in windows] == [0.0, 0.5]
-        assert all(window["ops_per_s"] > 0 for window in windows)
+        assert [window["ops_per_s"] for window in windows] == [400, 400]
     assert len(shared_cluster.cli("keys", "both").stdout.split()) == 200
 
 

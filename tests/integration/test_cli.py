@@ -14,6 +14,7 @@ from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.settings.addresses import parse_address
 from tests.conftest import QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
 from tests.free_ports import free_ports
+from tests.patience import succeeded
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -202,7 +203,7 @@ def test_one_node_down_goes_on_and_two_down_say_who_is_missing(cluster: Cluster)
     assert done.stderr == b"error: 1 of 2 replicas answered the read (no answer from n2, n3)\n"
     assert cluster.cli("put", "b", "k", "w").returncode in (5, 6)
     cluster.restart(2)
-    assert cluster.cli("get", "b", "other").stdout == b"v"
+    assert succeeded(cluster, "get", "b", "other").stdout == b"v"  # n1 may count n2 as connected a moment later.
 
 
 def test_a_password_is_asked_for(make_cluster: MakeCluster) -> None:

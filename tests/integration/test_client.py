@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import operator
 import random
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -14,7 +13,8 @@ import pytest
 import quorate
 import quorate.aio
 from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, SiblingsError, Unavailable
-from tests.conftest import Cluster, MakeCluster
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
+from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
@@ -75,9 +75,8 @@ def test_keys_properties_and_documents(db: quorate.Client, shared_cluster: Clust
     single = db.bucket("single")
     answered = single.configure(n=1, r=1, w=1)
     assert (answered["n"], answered.get("becomes", {"n": 1})["n"]) in {(1, 1), (3, 1)}
-    while single.properties()["n"] != 1:
-        time.sleep(0.05)  # The answer comes after a second at the latest, and the change goes on.
-    assert db.buckets()["single"]["n"] == 1
+    # The answer comes after a second at the latest, and the change goes on. Each call may ask another node.
+    eventually("n is 1", lambda: single.properties()["n"] == 1 and db.buckets().get("single", {}).get("n") == 1)
     with pytest.raises(CallerError, match="colour"):
         bucket.configure(colour="blue")
     assert [member.client_address for member in db.ring().members] == shared_cluster.addresses
@@ -103,13 +102,17 @@ def test_the_password_is_asked_for(make_cluster: MakeCluster) -> None:
         client.bucket("b").put("k", 1)
 
 
-async def put_many(bucket: Any, first: int, count: int, workers: int = 32) -> dict[int, QuorateError | None]:
-    """Put keys `first`… from many workers at once; gives what became of each."""
+async def put_many(
+    bucket: Any, first: int, count: int, workers: int = 32, fault: Callable[[], None] = lambda: None
+) -> dict[int, QuorateError | None]:
+    """Put keys `first`… from many workers at once; gives what became of each. `fault` comes when one put is done."""
     outcomes: dict[int, QuorateError | None] = {}
     numbers = iter(range(first, first + count))
 
     async def work() -> None:
         for number in numbers:
+            if number == first + workers:
+                fault()
             try:
                 await bucket.put(f"k{number}", number)
                 outcomes[number] = None
@@ -126,11 +129,8 @@ def test_one_node_of_three_gone_is_not_noticed(cluster: Cluster, fault: str) -> 
         async with quorate.aio.connect(cluster.addresses, timeout_ms=4_000) as client:
             bucket = client.bucket("b")
             before = await put_many(bucket, 0, 300)
-            running = asyncio.create_task(put_many(bucket, 300, 3_000))
-            await bucket.put("marker", 0)
-            assert not running.done(), "the fault comes into the middle of the writes"
-            getattr(cluster.node(random.randint(1, 3)), fault)()
-            outcomes = before | await running
+            victim = cluster.node(random.randint(1, 3))
+            outcomes = before | await put_many(bucket, 300, 3_000, fault=getattr(victim, fault))
             assert [error for error in outcomes.values() if error is not None] == []
             for number in range(0, 3_300, 50):
                 assert (await bucket.get(f"k{number}")).value == number
@@ -139,16 +139,15 @@ def test_one_node_of_three_gone_is_not_noticed(cluster: Cluster, fault: str) -> 
 
 
 def test_with_two_of_three_gone_the_outcome_told_is_true(cluster: Cluster) -> None:
+    def kill_two() -> None:
+        cluster.node(2).kill()
+        cluster.node(3).kill()
+
     async def lose_two() -> dict[int, QuorateError | None]:
         async with quorate.aio.connect(cluster.addresses, timeout_ms=1_000) as client:
             bucket = client.bucket("b")
-            assert all(error is None for error in (await put_many(bucket, 0, 100)).values())
-            running = asyncio.create_task(put_many(bucket, 100, 400, workers=64))
-            await bucket.put("marker", 0)
-            assert not running.done(), "the fault comes into the middle of the writes"
-            cluster.node(2).kill()
-            cluster.node(3).kill()
-            outcomes = await running
+            await asyncio.gather(*(bucket.put(f"k{n}", n, timeout_ms=PATIENT_TIMEOUT_MS) for n in range(100)))
+            outcomes = await put_many(bucket, 100, 400, workers=64, fault=kill_two)
             with pytest.raises(Unavailable, match=r"n2|n3"):
                 await bucket.get("k0")
             return outcomes

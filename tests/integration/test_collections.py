@@ -18,6 +18,7 @@ import quorate
 import quorate.aio
 from quorate.core.errors import CallerError
 from tests.conftest import Cluster
+from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 EVENT_TIMEOUT_S = 30
@@ -227,8 +228,12 @@ def test_typed_json_over_http(shared_cluster: Cluster, db: quorate.Client) -> No
     assert (found.value, found.siblings[0].content_type) == ({"name": "Alice", "age": "42"}, kind)
     status, problem = ask("PUT", "http/keys/profile", "[1]", kind)
     assert (status, json.loads(problem)["type"]) == (400, "urn:quorate:problem:bad-request")
-    place = db.where("http", "profile")
-    assert [replica["cells"][0]["type"] for replica in place["replicas"]] == ["hash"] * 3
+
+    def types() -> list[str]:
+        replicas = db.where("http", "profile")["replicas"]
+        return [cells["type"] for replica in replicas for cells in replica.get("cells", [])[:1]]
+
+    eventually("the third replica has the hash, too", lambda: types() == ["hash"] * 3)
 
 
 def test_export_and_import_keep_types(shared_cluster: Cluster, db: quorate.Client, tmp_path: Path) -> None:

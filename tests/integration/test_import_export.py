@@ -6,6 +6,7 @@ import json
 import random
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from itertools import takewhile
 from math import inf
@@ -16,7 +17,7 @@ import pytest
 from redis import Redis
 
 import quorate
-from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, Cluster
+from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, QUORATE, Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -140,7 +141,7 @@ def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, st
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
     line = wait_for_progress(tmp_path / "p.jsonl", process)
-    with quorate.connect(",".join(cluster.addresses)) as db:
+    with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         bucket = db.bucket("packages")
         while not bucket.get(rows[line]["Package"]):
             assert process.poll() is None, process.communicate()
@@ -212,13 +213,13 @@ def test_csv(shared_cluster: Cluster, tmp_path: Path) -> None:
 
 
 def held(bucket: quorate.Bucket, key: str | bytes) -> list[tuple[bytes, str, int]]:
-    """The values of a key, and the second in which each expires, in an order that does not depend on the bucket."""
-    return sorted((each.data, each.content_type, -(-each.expires_ms // 1000)) for each in bucket.get(key).siblings)
+    """The values of a key, and when each expires, in an order that does not depend on the bucket."""
+    return sorted((each.data, each.content_type, each.expires_ms) for each in bucket.get(key).siblings)
 
 
 def test_an_import_restores_what_was_exported(shared_cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "odd.jsonl"
-    with quorate.connect(",".join(shared_cluster.addresses)) as db:
+    with quorate.connect(shared_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         odd, restored = db.bucket("odd"), db.bucket("restored")
         odd.put("text", "hello")
         odd.put("json", {"a": [1, None]})
@@ -240,14 +241,17 @@ def test_an_import_restores_what_was_exported(shared_cluster: Cluster, tmp_path:
         with Redis(port=int(shared_cluster.address(0).rpartition(":")[2])) as redis:
             redis.pfadd("odd:hyperloglog", "a", "b", "c")
         for command in ("export", "import"):
+            began_s = time.monotonic()
             done = shared_cluster.cli(command, "odd" if command == "export" else "restored", str(path), node=2)
             assert done.returncode == 0, done.stderr.decode()
+        # The importer rounds what is left of a lifetime up to seconds, which count from when its put arrives.
+        slack_ms = 1000 * (1 + time.monotonic() - began_s)
         assert sorted(restored.keys()) == sorted(odd.keys())
         assert len(restored.get("siblings")) == 3 and len(restored.get("twins")) == 2
         for key in list(odd.keys()):
             assert [row[:2] for row in held(restored, key)] == [row[:2] for row in held(odd, key)], key
             for (*_, before), (*_, after) in zip(held(odd, key), held(restored, key), strict=True):
-                assert before <= after <= before + 1, f"{key!r} lives as long as before, to the second"
+                assert before <= after <= before + slack_ms, f"{key!r} lives as long as before, to the second"
         assert restored.get("hyperloglog").value["count"] == 3
         assert restored.map("map").all() == odd.map("map").all()
 

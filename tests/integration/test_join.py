@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from functools import partial
@@ -79,7 +80,7 @@ def serves(cluster: Cluster, node: int) -> bool:
 
 @pytest.fixture
 def newcomer(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, Newcomer]]:
-    cluster = make_cluster(3, "rocksdb")
+    cluster = make_cluster(3, patient=True)
     node = Newcomer(cluster, 4)
     try:
         yield cluster, node
@@ -96,7 +97,8 @@ def test_a_node_that_waits_is_alive_and_not_ready(newcomer: tuple[Cluster, Newco
         answered = ask(address, path)
         assert answered[0] == status
         assert status == 200 or "not yet a member" in answered[1]["detail"]
-    assert "503" not in process.log(), "probes are not worth a line of the log"
+    status_code = r"(?<![\w.,:/-])503\b"  # Not the milliseconds of a time, or a part of an id.
+    assert not re.search(status_code, process.log()), "probes are not worth a line of the log"
     advice = run_cli("status", "--node", node.client).stderr.decode()
     assert f"run `quorate join n4 --node {cluster.members[0].client_address}`" in advice
     assert cluster.cli("join", node.name, "--yes").returncode == 0
@@ -120,6 +122,7 @@ def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[
     assert joined.returncode == 0, joined.stderr
     ready = node.process.wait_for("ready")
     assert (ready["node_id"], ready["client"]) == (waiting["node_id"], node.client)
+    node.process.wait_connected({"n1", "n2", "n3"})
     assert run_cli("get", "carts", "alice", "--node", node.client).stdout == b"milk"
     assert ring(cluster)["n4"]["number"] == 4
 
@@ -131,6 +134,7 @@ def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[
     assert left.returncode == 0, left.stderr
     node.process.wait_for("retired")
     node.process.wait_for("stopped")
+    node.process.wait_until_gone()  # It holds its directory until then.
     assert json.loads((node.data / "retired.json").read_text())["name"] == "n4"
     for flags in ((), tuple(node.flags)):
         assert "has left cluster" in refused(node.data, *flags)
@@ -151,12 +155,13 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
     returned = start(data, cluster.plan.path / "n1-again.log")
     returned.wait_for("retired")
     returned.wait_for("stopped")
+    returned.wait_until_gone()
     assert "has left cluster" in refused(data)
 
 
 def test_a_member_that_is_started_elsewhere_is_found_there(make_cluster: MakeCluster) -> None:
     """It has the lowest number, so the others would have to dial it, and do not know where."""
-    cluster = make_cluster(3, "rocksdb")
+    cluster = make_cluster(3, patient=True)
     assert cluster.node(1).terminate() == 0
     port = base_port(cluster.plan.cluster)
     client, peer = f"127.0.0.1:{port + 11}", f"127.0.0.1:{port + 211}"
