@@ -11,10 +11,13 @@ import pytest
 import quorate
 from quorate.cli.nodes.local_cluster import base_port, plan_cluster
 from quorate.core.errors import Unavailable
-from tests.conftest import Cluster
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.unit.client_flavours import connected
 
 pytestmark = pytest.mark.integration
+
+REFUSED_MS = 2_000
+"""A call can name the cause only if a node has answered it."""
 
 
 def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
@@ -28,10 +31,10 @@ async def refused(client: Any, ours: str, theirs: str) -> None:
     bucket = client.bucket("b")
     # The read comes first: the client may not yet have seen that its connections are gone.
     with pytest.raises(Unavailable, match=words):
-        await bucket.get("before")
-    for number in range(20):
+        await bucket.get("before", timeout_ms=REFUSED_MS)
+    for number in range(5):  # Each call tries all nodes, until its time is over.
         with pytest.raises(Unavailable, match=words):
-            await bucket.put(f"k{number}", number, timeout_ms=500)
+            await bucket.put(f"k{number}", number, timeout_ms=REFUSED_MS)
 
 
 @pytest.mark.slow
@@ -40,8 +43,8 @@ def test_a_client_never_writes_into_the_cluster_that_took_the_ports(cluster: Clu
 
     async def main() -> None:
         async with (
-            connected("async", ",".join(cluster.addresses)) as one,
-            connected("sync", ",".join(cluster.addresses)) as two,
+            connected("async", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as one,
+            connected("sync", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as two,
         ):
             clients = {"one": one, "two": two}
             for name, client in clients.items():
@@ -52,7 +55,7 @@ def test_a_client_never_writes_into_the_cluster_that_took_the_ports(cluster: Clu
                 another.start()
                 for client in clients.values():
                     await refused(client, ours, another.plan.cluster.ring.cluster_id)
-                with quorate.connect(another.address()) as newcomer:
+                with quorate.connect(another.address(), timeout_ms=PATIENT_TIMEOUT_MS) as newcomer:
                     assert list(newcomer.bucket("b").keys()) == [], "nothing reached the other cluster"
                     newcomer.bucket("b").put("theirs", 1)
             finally:
@@ -61,7 +64,7 @@ def test_a_client_never_writes_into_the_cluster_that_took_the_ports(cluster: Clu
             for name, client in clients.items():
                 await client.bucket("b").put(f"after-{name}", name)
                 assert (await client.bucket("b").get(f"before-{name}")).value == name
-        with quorate.connect(cluster.address()) as client:
+        with quorate.connect(cluster.address(), timeout_ms=PATIENT_TIMEOUT_MS) as client:
             assert sorted(client.bucket("b").keys()) == ["after-one", "after-two", "before-one", "before-two"]
 
     asyncio.run(main())

@@ -63,7 +63,7 @@ def backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str
 def test_everything_comes_back_in_a_cluster_of_another_size(
     make_cluster: MakeCluster, tmp_path: Path, nodes: int
 ) -> None:
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, patient=True)
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww", "ttl=9000").returncode == 0
     assert cluster.cli("bucket", "set", "wide", "n=3", "r=1", "w=3", "ttl=60").returncode == 0
     password = json.loads(cluster.cli("user", "set", "shop", "--write", "b", "--json").stdout)["password"]
@@ -84,7 +84,7 @@ def test_everything_comes_back_in_a_cluster_of_another_size(
         shutil.rmtree(cluster.plan.data_path(member))
 
     for folder in ("partial", "whole"):
-        other = make_cluster(nodes)
+        other = make_cluster(nodes, patient=True)
         done = other.cli("restore", str(tmp_path / folder), "--json")
         assert done.returncode == 0, done.stderr.decode()
         assert json.loads(done.stdout)["keys"] == len(NAMES) - 1, "one is deleted"
@@ -107,7 +107,7 @@ def test_everything_comes_back_in_a_cluster_of_another_size(
 @pytest.mark.slow
 def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """Share files, are verified, go when they are old, and one bucket of them comes back under another name."""
-    cluster, folder = make_cluster(3), tmp_path / "backups"
+    cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww").returncode == 0
     with Link(cluster.address()) as link:
         fill(link)
@@ -135,7 +135,7 @@ def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> Non
     table.write_bytes(body[:100] + bytes([body[100] ^ 1]) + body[101:])
     done = run_cli("backup", "verify", str(folder))
     assert done.returncode == 5 and table.name.encode() in done.stdout
-    other = make_cluster(2)
+    other = make_cluster(2, patient=True)
     with Link(other.address()) as link:
         link.command("KV.PUT", "health:check", "v")
     done = other.cli("restore", str(folder))

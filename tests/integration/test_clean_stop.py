@@ -9,6 +9,7 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ import pytest
 from quorate.cli.connections.link import Link
 from quorate.core.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
+from tests.patience import answered
 from tests.settled import eventually, wait_for_all
 
 pytestmark = pytest.mark.slow
@@ -93,4 +95,4 @@ def write(cluster: Cluster) -> None:
     """Write through n2, because the coordinator keeps the hints. A client would prefer the fastest node."""
     with Link(cluster.address(2), patience_ms=30_000) as link:
         for number in range(RECORDS):
-            link.command("KV.PUT", f"b:k{number}", "v", write=True)
+            answered(partial(link.command, "KV.PUT", f"b:k{number}", "v", write=True))

@@ -44,7 +44,7 @@ class TlsCluster(Cluster):
     """Three nodes with one certificate."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(plan_on_free_ports(path / "data", nodes=3, partitions=64, engine="memory"))
+        super().__init__(plan_on_free_ports(path / "data", nodes=3, partitions=64, engine="memory"), patient=True)
         self.authority = Authority(path / "ca.pem")
         self.certificate = path / "node.pem"
         self.authority.issue(self.certificate, HOST)

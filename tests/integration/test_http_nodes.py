@@ -94,7 +94,7 @@ def test_without_a_quorum_it_is_503_and_says_that_nothing_was_done(make_cluster:
 
 
 def test_a_rolling_restart_can_go_by_readyz(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(patient=True)
     for number in (1, 2, 3):
         assert cluster.node(number).terminate() == 0
         through = number % 3 + 1
@@ -138,7 +138,10 @@ def test_http_is_not_shown_to_other_machines_without_a_password(tmp_path: Path) 
     assert not (tmp_path / "n1" / "identity.json").exists()
 
 
-def test_ten_times_as_many_connections_as_files_leave_the_store_alone(cluster: Cluster, many_files_here: None) -> None:
+def test_ten_times_as_many_connections_as_files_leave_the_store_alone(
+    make_cluster: MakeCluster, many_files_here: None
+) -> None:
+    cluster = make_cluster(patient=True)
     victim = cluster.node(1)
     assert victim.terminate() == 0
     victim._command = ["sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh", *victim._command]

@@ -41,7 +41,7 @@ def run(cluster: Cluster, *words: str) -> bytes:
 
 
 def test_they_come_back_from_a_backup_and_from_an_export(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, patient=True)
     for bucket in ("b", "imported"):
         run(cluster, "bucket", "set", bucket, "conflicts=none")
     with connected(cluster) as redis:

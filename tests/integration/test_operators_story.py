@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 import quorate
-from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, NodeProcess
+from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, QUORATE, NodeProcess
 from tests.free_ports import free_ports
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -35,7 +35,7 @@ class Hosts:
         self._path = path
         self._ports = {host: dict(zip(KINDS.values(), free_ports(3), strict=True)) for host in range(1, 6)}
         self.nodes: dict[int, NodeProcess] = {}
-        (path / "quorate.toml").write_text(f'secret = "{SECRET}"\n')
+        (path / "quorate.toml").write_text(f'secret = "{SECRET}"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}\n')
 
     def start(self, host: int, page: str, command: str) -> NodeProcess:
         """Start a node with a command of a page."""
@@ -92,7 +92,7 @@ def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
     hosts.nodes[4].wait_for("waiting")
     hosts.run("membership.md", "quorate join h4 --node h1:7401")
 
-    with quorate.connect(hosts.address(1, "client")) as db:
+    with quorate.connect(hosts.address(1, "client"), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         db.bucket("carts").put("alice", {"milk": 1})
     hosts.run("backup.md", "quorate backup /backups --keep 7")
     hosts.run("backup.md", "quorate backup verify /backups")

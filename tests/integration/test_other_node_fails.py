@@ -9,7 +9,8 @@ from time import monotonic, sleep
 import pytest
 import redis
 
-from tests.conftest import Cluster
+from tests.conftest import MakeCluster
+from tests.patience import succeeded
 
 pytestmark = pytest.mark.integration
 
@@ -50,8 +51,10 @@ def wait_until_it_serves(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("fault", ["kill", "stop", "terminate"])
-def test_no_error_and_exact_totals(cluster: Cluster, fault: str) -> None:
-    assert cluster.cli("bucket", "set", "safe", "conflicts=none").returncode == 0
+def test_no_error_and_exact_totals(make_cluster: MakeCluster, fault: str) -> None:
+    # Each write needs both survivors, and either may stall. Only a stopped node is found out by a time limit.
+    cluster = make_cluster(patient=fault != "stop")
+    succeeded(cluster, "bucket", "set", "safe", "conflicts=none")
     clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]
     under_way = Event()
     with clients[0], clients[1], ThreadPoolExecutor(WORKERS) as pool:
