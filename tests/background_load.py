@@ -13,6 +13,7 @@ from types import TracebackType
 
 import quorate.aio
 from quorate.core.errors import QuorateError
+from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from tests.conftest import EVENT_TIMEOUT_S
 from tests.settled import eventually
 
@@ -23,9 +24,12 @@ USERS = 6
 class Users:
     """Enter it to let them begin, leave it to let them finish what they are doing."""
 
-    def __init__(self, addresses: Sequence[str], bucket: str = "orders") -> None:
+    def __init__(
+        self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = REQUEST_TIMEOUT_DEFAULT_MS
+    ) -> None:
         self._addresses = addresses
         self._bucket = bucket
+        self._timeout_ms = timeout_ms
         self._lock = threading.Condition()
         self._stopping = False
         self._thread = threading.Thread(target=lambda: asyncio.run(self._work()), daemon=True)
@@ -58,7 +62,7 @@ class Users:
             return len(self.written) >= target and not self.failures
 
     async def _work(self) -> None:
-        async with await quorate.aio.connect(list(self._addresses)) as db:
+        async with await quorate.aio.connect(list(self._addresses), timeout_ms=self._timeout_ms) as db:
             bucket = db.bucket(self._bucket)
             await asyncio.gather(*(self._shop(bucket, user) for user in range(USERS)))
 

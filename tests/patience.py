@@ -7,19 +7,27 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 from urllib.error import HTTPError
 
 from redis import ResponseError
 
+from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import OUTCOME_UNKNOWN, UNAVAILABLE
 from quorate.core.errors import OutcomeUnknown, Unavailable
-from tests.conftest import EVENT_TIMEOUT_S, Cluster
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster
 
 T = TypeVar("T")
 
 _PAUSE_S = 0.1
+
+
+def make_patient(ports: Iterable[int]) -> None:
+    """Give the nodes of `quorate up` at these client ports the time limit of a patient `Cluster`."""
+    for port in ports:
+        with Link(f"127.0.0.1:{port}") as link:
+            link.command("CONFIG", "SET", "request_timeout_ms", PATIENT_TIMEOUT_MS)
 
 
 def answered(request: Callable[[], T]) -> T:

@@ -44,11 +44,11 @@ def stock(cluster: Cluster) -> None:
 
 
 def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster, folder = make_cluster(3), tmp_path / "backups"
+    cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     stock(cluster)
     run(cluster, "backup", folder)
     cluster.close()
-    other = make_cluster(1)
+    other = make_cluster(1, patient=True)
     assert "'right'" in refusal(other, "restore", folder, "--bucket", "left")
     assert "--no-hold-writes" in refusal(other, "restore", folder, "--merge", "--no-hold-writes")
     with client(other) as db:

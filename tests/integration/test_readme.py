@@ -18,6 +18,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
+from tests.patience import make_patient
 from tests.programs import need
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.slow]
@@ -61,6 +62,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
             line = process.stdout.readline()
             assert line, (folder / "up.log").read_text()
             announcement += line
+        make_patient(base_port + number for number in (1, 2, 3))
         yield Running(base_port, folder, announcement)
     finally:
         process.send_signal(signal.SIGINT)

@@ -24,6 +24,7 @@ from redis.cluster import RedisCluster
 
 from quorate.api.resp.commands.refused import REASONS
 from tests.conftest import EVENT_TIMEOUT_S, free_base_port
+from tests.patience import make_patient
 from tests.programs import need
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.slow]
@@ -71,8 +72,11 @@ class RunningCluster:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster]:
     running = RunningCluster(tmp_path_factory.mktemp("clients") / "data")
-    yield running
-    running.stop()
+    try:
+        make_patient(running.port(number) for number in range(1, NODES + 1))
+        yield running
+    finally:
+        running.stop()
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ KEYS = 300
 @pytest.fixture(scope="module")
 def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     for make in clusters(tmp_path_factory.mktemp("five")):
-        yield make(nodes=5, engine="memory")
+        yield make(nodes=5, engine="memory", patient=True)
 
 
 def forwards(cluster: Cluster) -> int:

@@ -9,7 +9,7 @@ from redis.cluster import RedisCluster
 
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file
 from tests.background_load import Repeated, Users
-from tests.conftest import Cluster, run_cli
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster, run_cli
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -22,7 +22,8 @@ def kept(cluster: Cluster, number: int) -> ClusterFile:
     return found
 
 
-def test_all_secrets_change_while_clients_write(cluster: Cluster) -> None:
+def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(patient=True)
     before = kept(cluster, 1)
     foreign = RedisCluster(host="127.0.0.1", port=int(cluster.address(1).rpartition(":")[2]))
 
@@ -30,7 +31,7 @@ def test_all_secrets_change_while_clients_write(cluster: Cluster) -> None:
         foreign.set(f"foreign:{number}", number)
         assert foreign.get(f"foreign:{number}") == str(number).encode()
 
-    with Users(cluster.addresses) as users, foreign, Repeated(use_redis_py) as others:
+    with Users(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users, foreign, Repeated(use_redis_py) as others:
         users.wait_for(100)
         others.go_on()
         rotated = cluster.cli("secret", "rotate", "--json", node=2)

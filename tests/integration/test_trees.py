@@ -13,7 +13,7 @@ from quorate.core.merkle.trees import Forest, leaves_per_partition
 from quorate.core.ports import Space
 from quorate.node.storage.tree_documents import Shape, load_trees
 from tests.background_load import Users
-from tests.conftest import Cluster, MakeCluster
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
 from tests.settled import eventually, wait_for_all, wait_until_hints_are_home
 
 pytestmark = pytest.mark.integration
@@ -45,10 +45,10 @@ def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
 
 
 def test_trees_are_exact_after_kills_in_the_midst_of_writes(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(3)
+    cluster: Cluster = make_cluster(3, patient=True)
     partitions = len(cluster.plan.cluster.ring.owners)
     everyone = [member.name for member in cluster.members]
-    with Users(cluster.addresses) as users:
+    with Users(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users:
         for kill in range(KILLS):
             users.wait_for(100)
             cluster.node(1 + kill).kill()

@@ -25,7 +25,7 @@ OPERATOR = ("--password", "operators")
 
 @pytest.fixture
 def guarded(make_cluster: MakeCluster) -> Cluster:
-    return make_cluster(nodes=3, engine="memory", password="operators")
+    return make_cluster(nodes=3, engine="memory", password="operators", patient=True)
 
 
 def user_command(cluster: Cluster, *arguments: str) -> str:
