@@ -24,10 +24,10 @@ from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import EXPIRY, cells_of, cells_of_type, has_names
+from quorate.core.cells import EXPIRY, cells_of, cells_of_type, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
-from quorate.core.record_types import Actor, Dot, Record
+from quorate.core.record_types import TOMBSTONE, Actor, Dot, Record
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """Of one request. None: its outcome is unknown."""
@@ -91,7 +91,8 @@ class FirstEvent:
     ) -> list[Reply]:
         """Make `second`, an event on all that is known by now, and return the replies.
 
-        `held`: what other nodes held when the first event reached them.
+        `held`: what other nodes held when the first event reached them. A DEL that has missed nothing to remove leaves
+        `second` unchanged: a second event would only remove the writes that have followed the first.
         """
         before = self.built_on
         for record in held:
@@ -107,8 +108,9 @@ class FirstEvent:
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
-                if replaces:
-                    replies_of(second, [changes])
+                # A DEL also removes what has arrived since its first event.
+                if replaces and replies_of(second, [changes]) == [(1,)] and changes == DELETE:
+                    replies[place] = (1,)
             elif not self._was_wrong(changes[0], reply, informed):
                 replies[place] = first
             else:
@@ -117,6 +119,8 @@ class FirstEvent:
                     withdrawn += 1
                     for change in changes:
                         second.take_back(change.name, self.dot)
+        if requests[0] == DELETE:
+            return replies
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
@@ -136,10 +140,13 @@ class FirstEvent:
 
     def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:
         """Is there anything that the event should have replaced, and did not know?"""
-        action = requests[0][0].action
+        action, known = requests[0][0].action, self.built_on.clock
+        if action == CLEAR:
+            dots = [one.dot for one in before.siblings if one.kind != TOMBSTONE]
+            dots += [cell.dot for cell in lifetime_cells(before.cells) + value_cells(before.cells)]
+            return any(not covers(known, *dot) for dot in dots)
         if action != ASSIGN:
-            return action == CLEAR
-        known = self.built_on.clock
+            return False
         names = [change.name for changes in requests for change in changes]
         return any(not covers(known, *cell.dot) for name in names for cell in cells_of(before.cells, name))
 

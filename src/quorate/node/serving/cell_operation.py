@@ -407,6 +407,8 @@ class CellOperation:
         first.built_on, first.sent = shown[1], shown[2]
         self._note(first.complete(write.cells, self._changes, shown[3:], rules))
         first.built_on, first.sent = records[1], records[2]  # This may run again, after a long selection.
+        if not write.cells.changed:  # The replies rest on what the others held, so W nodes must hold that too.
+            return known[0], known[1]
         record = write.result() if excerpt is None else excerpt.whole(write.cells, shown[0])
         return self._with_stored_pages(record), marker
 
