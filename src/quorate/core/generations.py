@@ -11,7 +11,8 @@ The record holds *claims* of the form "the generation that began at `since` ends
 - the cell `LATEST`, in which every write repeats the lifetime that it saw, or renews the bucket's.
 
 Claims that overlap in time are about the same generation. The longest one of a command counts, and otherwise the
-longest of all. Claims merge as siblings and cells do, so all replicas come to the same result.
+longest of all. A concurrent string that outlasts the command keeps its lifetime, and if that is the bucket's, later
+writes renew it. Claims merge as siblings and cells do, so all replicas come to the same result.
 
 Plain strings without cells have no generations: each sibling expires by itself.
 """
@@ -40,6 +41,11 @@ class _Claim:
         self.own = own
         self.by_command = by_command
         self.is_string = is_string
+
+    def outlasts(self, other: _Claim) -> bool:
+        if self.expiry_ms == other.expiry_ms:
+            return self.own and not other.own
+        return not self.expiry_ms or 0 < other.expiry_ms < self.expiry_ms
 
 
 class Generation:
@@ -152,14 +158,19 @@ def _decide(claims: list[_Claim]) -> tuple[int, bool, int]:
     by_command = False
     for claim in claims:
         by_command = by_command or claim.by_command
-    expiry_ms, own = -1, by_command
+    longest: _Claim | None = None
     for claim in claims:
         # A command changes the strings that it sees. Another string is concurrent, and does not expire early for it.
-        if claim.by_command or claim.is_string or not by_command:
-            if not claim.expiry_ms:
-                return 0, by_command or any(other.own and not other.expiry_ms for other in claims), 0
-            if claim.expiry_ms > expiry_ms:
-                expiry_ms, own = claim.expiry_ms, by_command or claim.own
+        if (claim.by_command or claim.is_string or not by_command) and (longest is None or claim.outlasts(longest)):
+            longest = claim
+    assert longest is not None
+    if by_command and not longest.own:  # That string has the bucket's `ttl`, which later writes renew.
+        for claim in claims:
+            if not claim.own and claim.outlasts(longest):
+                longest = claim
+    expiry_ms, own = longest.expiry_ms, longest.own
+    if not expiry_ms:
+        return 0, own, 0
     end = expiry_ms << LOGICAL_BITS
     for claim in claims:
         if claim.expiry_ms == expiry_ms:  # A write that knew the lifetime is within it, even if its clock is ahead.

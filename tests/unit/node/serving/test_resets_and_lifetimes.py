@@ -10,6 +10,7 @@ from quorate.api.resp.server import RespServer
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.store import LifetimeRequest
+from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command
 
@@ -286,3 +287,43 @@ def test_a_delete_with_a_context_resets_the_counters_of_a_collection(conflicts: 
     cluster = Cluster(f"conflicts={conflicts}")
     context, _ = cluster.call(cluster.second, f"{add.format(120)}; KV.GET b:k")
     assert cluster.call(cluster.second, f"{add.format(3)}; KV.DEL b:k CTX {context.decode()}; {read}") == b"3"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("missed", "deleted", "left"), [("KV.DEL b:k", 0, b"new"), ("SET b:k gone PX 1; wait 10; PING", 1, None)]
+)
+def test_a_delete_that_replies_0_has_not_removed_a_put_between_its_rounds(
+    conflicts: str, missed: str, deleted: int, left: bytes | None
+) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", "strict=true")
+    cluster.call(cluster.first, "SET b:k old; wait 50; PING")
+    cluster.muted.add(cluster.first)
+    cluster.call(cluster.second, missed)
+    cluster.muted.clear()
+    deleter, writer = (ClusterClient(cluster, server_of(cluster, cluster.first)) for _ in range(2))
+    deleter.send("DEL", "b:k")
+    cluster.world.run(1)
+    assert writer.call("SET", "b:k", "new") == b"OK"
+    assert (deleter.receive(), writer.call("GET", "b:k")) == (deleted, left)
+    assert cluster.counter("cell_writes_in_two_rounds") == 1
+
+
+@pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
+@pytest.mark.parametrize("ttl", [0, 100])
+def test_the_buckets_ttl_does_not_become_the_keys_own_by_outlasting_it(own: str, ttl: int) -> None:
+    cluster = Cluster(f"ttl={ttl}")
+    cluster.call(cluster.first, "SET b:k 1")
+    cluster.on_both_sides(own, "SET b:k 7; INCR b:k")
+    cluster.call(cluster.first, "KV.BUCKET b ttl=100; wait 1000; PING")
+    for _ in range(2):
+        assert cluster.call(cluster.first, "INCR b:k; TTL b:k") == 100
+        cluster.wait(hours=0.02)
+
+
+def test_a_copied_collection_gets_a_concurrent_lifetime_as_one_key() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "SADD b:k old; SADD b:{k} copied")
+    cluster.on_both_sides("COPY b:{k} b:k REPLACE", "EXPIRE b:k 100; SADD b:k added")
+    assert sorted(cluster.call(cluster.second, "SMEMBERS b:k")) == [b"added", b"copied"]
+    assert 0 < cluster.call(cluster.second, "TTL b:k") <= 100
