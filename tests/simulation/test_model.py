@@ -1,7 +1,7 @@
 """The model accepts the histories that the manual allows, and rejects those that it does not.
 
 A history is a list of lines, `when: command → reply`. `when` is `ROUND BEGAN-ENDED [REGION]` in milliseconds, and the
-reply `?` is an unknown outcome.
+reply `?` is an unknown outcome. In a bucket such as `none to siblings`, the region `changing` marks the change.
 """
 
 from __future__ import annotations
@@ -14,14 +14,22 @@ from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, explain
 
 
+def _command(text: str) -> tuple[str, ...]:
+    """It is about `key`, unless it begins with `twin`."""
+    key = "twin" if text.startswith("twin ") else "key"
+    name, *more = text.removeprefix("twin ").split()
+    return name, key, *more
+
+
 def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False) -> bool:
     history: list[Operation] = []
     for line in lines:
         when, rest = line.split(": ", 1)
         sent, reply = rest.split(" → ")
         round, span, *region = when.split()
+        kinds, changing = conflicts.split(" to "), region == ["changing"]
         began, ended = map(int, span.split("-"))
-        commands = tuple((name, "key", *more) for name, *more in map(str.split, sent.split("; ")))
+        commands = tuple(map(_command, sent.split("; ")))
         operation = Operation(
             commands,
             None if reply == "?" else [NO_TOTALS] if reply == "no totals" else ast.literal_eval(f"[{reply}]"),
@@ -30,9 +38,9 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
             ended_us=ended * 1000,
             clock=Moment(began, ended),
             round=int(round),
-            conflicts=(conflicts,),
+            conflicts=tuple(kinds if changing else kinds[:1]),
             ttls_ms={"key": ttl_ms, "twin": 0},
-            region="".join(region),
+            region="" if changing else "".join(region),
             overlaps=overlaps or round != "2",
             paged=paged,
             watched="@1" if history and history[-1].commands[0][0] == "WATCH" else "",
@@ -159,6 +167,24 @@ STORIES = {
         ["1 1-2: SADD a → 1", "2 3-3 eu: PEXPIRE 100 → 1", "2 5-6 us: SADD b → 1", "3 7-8: PEXPIRETIME"],
         ["103"],
         ["-1"],
+    ),
+    "a concurrent EXPIRE applies to all of a copied collection, or to none of it": (
+        "siblings",
+        [
+            *("1 1-2: SADD a → 1", "1 1-2: twin SADD b → 1", "2 3-3 eu: twin COPY key REPLACE → 1"),
+            *("2 5-5 us: PEXPIRE 100 → 1", "2 6-6 us: SADD c → 1", "3 200-201: KV.GET"),
+        ],
+        ["[]", "[(['b', 'c'], 'set', 0)]"],
+        ["[(['b'], 'set', 0)]", "[(['c'], 'set', 0)]"],
+    ),
+    "an older context does not revive expired members after a change of conflicts": (
+        "none to siblings",
+        [
+            *("1 1-2: SADD a → 1", "1 3-3: PEXPIRE 20 → 1", "1 4-5: KV.GET @1 → [(['a'], 'set', 23)]"),
+            *("1 6-7: SADD b → 1", "1 50-51 changing: KV.DEL CTX @1 → 'OK'", "1 52-53 changing: KV.GET"),
+        ],
+        ["[]"],
+        ["[(['b'], 'set', 0)]"],
     ),
     "an APPEND does not undo a concurrent EXPIRE": (
         "lww",

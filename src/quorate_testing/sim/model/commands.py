@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model.facts import (
+    COMMANDED,
+    CREATED,
     HASH,
     HYPERLOGLOG,
     LIFETIME,
@@ -289,7 +291,9 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
         items = {"": source.facts()[0].value} if source.type == LIST else source.items()
         for name, item in items.items():
             target.add(source.type, name, item)
-        target.begin(_passed_on(step, source, target))
+        # Without a lifetime to pass on, it is a new collection like any other, which a concurrent EXPIRE can follow.
+        end = _passed_on(step, source, target)
+        target.begin(end, COMMANDED if end else CREATED)
     return bool(source.type)
 
 

@@ -266,7 +266,7 @@ class _Search:
             for round in {one.round for one in history}
         }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
-        # A write with a context is concurrent with all that came after its read.
+        # A write with a context is concurrent with all that came after its read, even before a change of `conflicts`.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
         self._failed: set[tuple[int, State, _Recent]] = set()
         self._steps = self._reached = 0
@@ -423,17 +423,14 @@ class _Search:
             raise _GivenUp
         operation = self._history[number]
         concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
-        if operation.decided:
-            alone = not concurrent & ~self._see_all
-        else:
-            alone = not concurrent and operation.overlaps and operation.round not in self._contexts
+        alone = not concurrent & ~self._see_all if operation.decided else not concurrent and operation.overlaps
         step = Step(
             write=number * COMMANDS_MAX,
             now=operation.clock,
             conflicts=choose.one_of(operation.conflicts),
             had_conditions="none" in operation.conflicts,
             ttls_ms=operation.ttls_ms,
-            alone=alone,
+            alone=alone and operation.round not in self._contexts,
             unfinished=not operation.known,
             inherits=bool(self._inherit >> number & 1),
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
