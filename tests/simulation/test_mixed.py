@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from quorate_testing.cli.sim_command import sim_command
 from quorate_testing.sim.batch import run_twice
+from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, hunt
 from quorate_testing.sim.mutants.registry import mutants, named
 from quorate_testing.sim.options import SimOptions
@@ -53,6 +54,13 @@ def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
 def test_the_model_holds_during_an_upgrade(level: int, seed: int) -> None:
     options = SimOptions(workload="mixed", level=level)
     assert run(seed, options).violations == [], replay_command(seed, options)
+
+
+def test_every_read_between_rounds_is_answered_and_judged() -> None:
+    simulation = MixedSimulation(36_500_966, MIXED)  # Its nodes still expect hints when the replicas are equal.
+    assert simulation.run().violations == []
+    for subject in simulation._subjects:
+        assert [one.round // 5 for one in subject.history if one.round % 5 == 2] == [1, 2, 3, 4, 5, 6]
 
 
 def test_two_processes_produce_the_same_run() -> None:

@@ -511,7 +511,11 @@ class MixedSimulation:
         if cluster.ring.transition is not None or not cluster.whole() or cluster.filling():
             return False
         nodes = [cluster.machines[number].node for number in cluster.awaited()]
-        return all(node is not None and node.view.version == cluster.ring.version for node in nodes)
+        # A node that still expects hints refuses reads, and leaves the outcome of writes unknown.
+        return all(
+            node is not None and node.view.version == cluster.ring.version and not node.filling.lacks_writes()
+            for node in nodes
+        )
 
     def _replicas_agree(self, name: tuple[bytes, bytes]) -> bool:
         key = self.cluster.locate(*name)
