@@ -12,6 +12,8 @@ expiry. Both are kept for at least `grace`. Then they are collected, in one of t
   `COLLECT_QUIET_MS` all are asked the same again, and only then the replicas remove it (`Collect`), each if it is still
   the same.
 
+The same proof lets a record that lives on drop its old trees of marks (`core.pages.mark_trees`).
+
 A member that cannot be reached, or cannot confirm, prevents collection for as long as that lasts. That costs space, and
 nothing else: no age and no clock ever makes a node drop the last copy of anything.
 
@@ -75,6 +77,7 @@ from quorate.core.causality.dotted_version_vectors import context_of, live_sibli
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import has_names, latest_time
 from quorate.core.generations import lives
+from quorate.core.pages import mark_trees
 from quorate.core.record import TOMBSTONE, Record, Sibling
 from quorate.core.tombstone_collection_stamps import time_of
 
@@ -132,10 +135,10 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
     """`record` without the siblings that have been dead since before `horizon_ms`; None if nothing would be left.
 
     Cells go all at once, with the last of the record: another replica may know of a longer lifetime. So do the strings
-    that share their lifetime (`core.generations`).
+    that share their lifetime (`core.generations`). Only trees of marks go earlier.
 
-    The same object if there is nothing to collect. To replace a stored record by another that this returns is always
-    safe; to remove one because this returns None takes proof.
+    The same object if there is nothing to collect. To drop dead siblings is always safe; to drop trees of marks or the
+    whole record takes proof.
     """
     if len(record.siblings) == 1 and not record.cells:
         return None if dead_since_ms(record.siblings[0]) < horizon_ms else record
@@ -146,7 +149,8 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
         if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
             return None
         if any(sibling.kind != TOMBSTONE for sibling in record.siblings):
-            return record
+            left = record.siblings
     elif not left and is_old:
         return None
-    return record if len(left) == len(record.siblings) else Record(record.clock, left, record.cells)
+    cells = mark_trees.collected(record.cells, horizon_ms)
+    return record if len(left) == len(record.siblings) and cells is record.cells else Record(record.clock, left, cells)

@@ -9,7 +9,7 @@ it (`core.marked_sums`). So in every record, all sums have the marks of all its 
 A tree of checkpoints merges like any cell, and the next one of its generation replaces it. A tree of resets must not
 be lost to a put that covers its dot without holding it, and no context can carry it. So it survives every merge, unless
 its actor has extended it, or it is older than the *floor*. The write that drops trees raises the floor, which is
-stored as a mark of no run.
+stored as a mark of no run. Tombstone collection needs no floor: it proves that the trees are unused (`collected`).
 
 A record with such trees is paged, however small its collection is.
 
@@ -171,6 +171,23 @@ def without_old(held: Cells, now_ms: int, in_touch_ms: int | None) -> tuple[Cell
         return held, []
     # As a checkpoint that never expires, it counts for no reader.
     return tuple([cell for cell in held if cell.time > floor]), [Mark(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)]
+
+
+def collected(cells: Cells, horizon_ms: int) -> Cells:
+    """`cells` without the trees from before `horizon_ms` that no merge needs, if all copies of the key are equal.
+
+    No copy then holds a run that a reset has removed, so none can continue it. Checkpoints stay with their collection.
+    A tree that returns from a replica which has missed this marks nothing. The same object if no tree goes.
+    """
+    if not layout.are_paged(cells):
+        return cells
+    kinds = [cell.name for cell in cells if layout.can_be_paged(cell.name)]
+    spare = {
+        cell
+        for cell in trees_in(cells)
+        if cell.time >> LOGICAL_BITS < horizon_ms and (_tree_in(cell).reset or _kind(cell) not in kinds)
+    }
+    return tuple([cell for cell in cells if cell not in spare]) if spare else cells
 
 
 def synced_trees(left: Record, right: Record, cells: Cells) -> Cells:

@@ -284,6 +284,8 @@ class Sweep:
         if bucket.last_write_wins and (last := resolve_last_write_wins(record)) is not record:
             self._storage.records.merge(key, encode_record(last), True, bucket.synced, _ignore, None)
             return False
+        if bucket.serialised:  # A register goes only as a whole.
+            return collected(record, horizon_ms) is None
         return collectable(record, horizon_ms)
 
     def _drops(self, key: bytes) -> bool:

@@ -6,14 +6,18 @@ from typing import Any
 
 import pytest
 
+from quorate.core.buckets import BucketProperties
 from quorate.core.cells import SORTED_SET, score_of
 from quorate.core.changes import ADD, Change
 from quorate.core.limits import PAGES_STAGED_MS
+from quorate.core.messages import Collect
 from quorate.core.pages.mark_trees import trees_in
 from quorate.core.pages.merge import synced
 from quorate.core.record import decode_record
 from quorate.core.store import MembershipChange, PutRequest, PutResult
 from quorate.core.sums import marks_in
+from quorate.node.options import NodeOptions
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.test_long_commands import Longest, pages_per_turn  # noqa: F401
 from tests.unit.node.test_paged_collections import client, cluster_of, pages_of
@@ -153,3 +157,68 @@ def test_another_region_continues_its_counters():
     assert (do(cluster, 1, "DEL"), do(cluster, 2, "ZINCRBY 3 m7")) == (1, b"53")
     agree(cluster)
     assert do(cluster, 1, "ZRANGE 0 -1 WITHSCORES") == do(cluster, 2, "ZRANGE 0 -1 WITHSCORES") == [b"m7", b"3"]
+
+
+def collecting_leaderboard() -> tuple[MembershipCluster, int, int]:
+    options = NodeOptions(page_fanout=4, collect_quiet_ms=QUIET_MS)
+    cluster = MembershipCluster(5, options=options, defaults=BucketProperties(conflicts="siblings"), anti_entropy=True)
+    first, second, *_ = cluster.preference_list(b"k")[0]
+    count(cluster, second, range(40), 50)
+    cluster.world.run(1_000)
+    return cluster, first, second
+
+
+def trees_at(cluster: MembershipCluster) -> list[int]:
+    return [len(trees_in(decode_record(body).cells)) for body in cluster.bodies(b"k") if body]
+
+
+@pytest.mark.parametrize("lines", [["SET text"], ["EXPIRE 9999999", "KV.PUT text OP one"]])
+def test_a_string_frees_the_pages_of_the_counters_that_it_has_replaced(lines: list[str]):
+    cluster, first, second = collecting_leaderboard()
+    for line in lines:
+        do(cluster, first, line)
+    collect(cluster, first)
+    assert trees_at(cluster) == [len(lines)] * 3
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster, first)
+    cluster.run_until(lambda: not any(pages_of(cluster, node) for node in cluster.nodes), "the pages are removed")
+    assert trees_at(cluster) == [0] * 3 and do(cluster, second, "GET") == b"text"
+
+
+def test_the_marks_stay_until_a_replica_that_was_cut_off_has_merged_them():
+    cluster, first, second = collecting_leaderboard()
+    part(cluster, second)
+    do(cluster, first, "DEL")
+    do(cluster, first, "ZADD 1 new")
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster, first)
+    count(cluster, second, range(10), 3)
+    agree(cluster)
+    collect(cluster, first)
+    assert trees_at(cluster) == [0] * 3
+    count(cluster, second, range(5, 15), 1)
+    assert [do(cluster, first, f"ZSCORE m{number}") for number in (0, 7, 12, 20)] == [b"3", b"4", b"1", None]
+
+
+def test_marks_that_return_from_one_replica_do_not_touch_new_counters():
+    cluster, first, second = collecting_leaderboard()
+    do(cluster, first, "SET text")
+    cluster.wait(GRACE_HOURS + 1)
+    sweep(cluster, first)
+    third = cluster.preference_list(b"k")[0][2]
+    cluster.run_until(lambda: any(isinstance(sent[2], Collect) for sent in cluster.sent[-5:]), "it is sent", step_ms=1)
+    part(cluster, third)
+    cluster.world.run(1_000)
+    assert sorted(trees_at(cluster)) == [0, 0, 1]
+    do(cluster, second, "DEL")
+    count(cluster, second, range(40), 60)
+    agree(cluster)
+    assert trees_at(cluster) == [1] * 3 and do(cluster, third, "ZCOUNT 60 60") == 40
+
+
+def test_checkpoints_stay_with_their_collection():
+    cluster, first, _ = collecting_leaderboard()
+    do(cluster, first, "EXPIRE 9999999")
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster, first)
+    assert trees_at(cluster) == [1] * 3
