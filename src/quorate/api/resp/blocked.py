@@ -200,12 +200,12 @@ class BlockedClient:
             self._leave_lines()
             self._put_back()
         elif isinstance(result, Taken):
-            self._leave_lines()
             self._reply = result.reply
             self._call.hold(len(result.reply))
             if self._connection.open:
-                self._connection.flush_soon()
-            else:
+                self._connection.flush_soon()  # First, so the client does not wait for the message that ends the watch.
+            self._leave_lines()
+            if not self._connection.open:
                 self.hand_over()
         elif result is not None and result.kind == "unknown" and self._taken and not self._may_deliver():
             self._on_put_back(result)  # If the pop was not done, putting its element back would repeat it.
