@@ -19,7 +19,7 @@ from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
-from quorate.data.transactions.attempts import CONTENDED, Attempts
+from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.doubts import Doubt
 from quorate.data.transactions.workspace import Fetched, Workspace
@@ -32,6 +32,7 @@ INTERLEAVED: Final = "other clients could write in between"
 """Why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _ASK_LATE_AFTER_MS: Final = 1_000
+_NOT_DONE: Final = Failure("unavailable", "not done: the replicas of the key did not answer in time; retry")
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -329,7 +330,7 @@ class _Batch:
 
         def end(result: PutResult | Failure | None) -> None:
             doubt.close()
-            failure = unknown if not isinstance(result, PutResult) else None if result.done else CONTENDED
+            failure = unknown if not isinstance(result, PutResult) else None if result.done else _NOT_DONE
             for effect in self._after_commit if failure is None else ():
                 effect()
             for transaction, outcome in waiting:

@@ -1,4 +1,4 @@
-"""A blocking pop whose node is cut off during its write neither repeats nor loses the element."""
+"""A pop whose node is cut off during its write neither repeats nor loses the element."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from quorate.api.resp import call
 from quorate.core import limits
 from quorate.core.store import Failure, PutRequest
 from quorate.core.transactions import COMMIT
@@ -43,9 +44,11 @@ class Outage:
         self._ended = True
 
 
-def begin(pop: tuple[Any, ...], done: bool) -> tuple[TransactionCluster, Client, Outage]:
+def begin(
+    pop: tuple[Any, ...], done: bool, push: str = f"RPUSH {KEY} job"
+) -> tuple[TransactionCluster, Client, Outage]:
     cluster = TransactionCluster()
-    cluster.client(2).call("RPUSH", KEY, "job")
+    cluster.client(2).call(*push.split())
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(pop)
     cluster.run_until(lambda: outage.commit is not None)
@@ -102,3 +105,46 @@ def test_a_node_that_gives_up_does_not_repeat_the_element(monkeypatch: pytest.Mo
     outage.end()
     cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
     assert cluster.client(2).call("LLEN", KEY) == 0
+
+
+PLAIN_POPS = {
+    f"LPOP {KEY}": f"RPUSH {KEY} job",
+    f"RPOP {KEY} 2": f"RPUSH {KEY} job",
+    f"LMPOP 2 b:empty {KEY} LEFT": f"RPUSH {KEY} job",
+    f"SPOP {KEY}": f"SADD {KEY} job",
+    f"ZPOPMIN {KEY}": f"ZADD {KEY} 1 job",
+    f"ZMPOP 2 b:empty {KEY} MAX": f"ZADD {KEY} 1 job",
+}
+
+
+@pytest.mark.parametrize("pop", PLAIN_POPS)
+@pytest.mark.parametrize("done", [False, True])
+def test_a_pop_that_does_not_block_waits_for_its_outcome(pop: str, done: bool) -> None:
+    cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop])
+    cluster.world.run(3_000)
+    assert not worker.has_reply()
+    outage.end()
+    reply = str(worker.reply())
+    delivered = "'job'" in reply
+    assert delivered or (not done and reply.startswith("UNAVAILABLE")), reply
+    assert worker.call("EXISTS", KEY) == (not delivered)
+
+
+def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
+    cluster = TransactionCluster()
+    first, *others = cluster.preference_list(b"jobs")[0]
+    worker = cluster.client(first)
+    worker.call("RPUSH", KEY, "job", "next")
+    cluster.muted.update(others)
+    worker.send(("LPOP", KEY))
+    cluster.world.run(2_000)
+    assert str(cluster.client(first).call("LLEN", KEY)).startswith("UNAVAILABLE") and not worker.has_reply()
+    cluster.muted.clear()
+    assert worker.reply() == b"job"
+    assert worker.call("LRANGE", KEY, 0, -1) == [b"next"]
+
+
+def test_a_pop_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call, "PUT_BACK_MS_MAX", 2_000)
+    _, worker, _ = begin(("LPOP", KEY), done=True)
+    assert str(worker.reply()).startswith("UNKNOWN")

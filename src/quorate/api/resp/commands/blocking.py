@@ -115,6 +115,7 @@ async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key …] LEFT | RIGHT [COUNT n]"""
     request = _multiple(call, arguments[1:], LIST)
     lists.require_order(call, request.keys)
+    call.wait_for_outcome()
 
     async def take(inside: Call) -> Taken | None:
         return await request.take(inside, request.keys, False)

@@ -47,6 +47,7 @@ def _pop(left: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+        call.wait_for_outcome()
         taken = await lists.pop(call, call.key(arguments[1]), count, left)
         if not counted:
             return replies.optional(taken[0] if taken else None, call.resp3)

@@ -35,6 +35,7 @@ async def smismember(call: Call, arguments: list[bytes]) -> bytes:
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
     count = count_of(arguments, 0)
+    call.wait_for_outcome()
     taken = await sets.pop(call, call.key(arguments[1]), 1 if count is None else count)
     if count is None:
         return replies.optional(taken[0] if taken else None, call.resp3)

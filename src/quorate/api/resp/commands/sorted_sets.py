@@ -93,6 +93,7 @@ def _pop(highest: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+        call.wait_for_outcome()
         entries = await sorted_sets.pop(call, call.key(arguments[1]), count, highest)
         return await scores.members(call, entries.copy(), True) if counted else scores.flat(entries, call.resp3)
 
@@ -108,6 +109,7 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, MIN or MAX must stand")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
     keys = [call.key(name) for name in names]
+    call.wait_for_outcome()
     found = await sorted_sets.pop_first(call, keys, count, end == b"MAX")
     if found is None:
         return replies.null_array(call.resp3)
