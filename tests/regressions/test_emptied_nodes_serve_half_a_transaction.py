@@ -11,12 +11,15 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.cli.inspection.problems import problems_of
-from quorate.core.keyspace import canonical_name, slot_of_name
+from quorate.cli.recovery.partial_restore import with_trace
+from quorate.core.buckets import DEFAULTS
+from quorate.core.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
 from quorate.core.ports import Space
-from quorate.core.store import Admin, Failure, MembershipChange
+from quorate.core.store import Admin, BucketGenerationStep, Failure, MembershipChange
 from quorate.node.node import Node
 from quorate.node.storage.emptied_note import EMPTIED_KEY
-from tests.regressions.test_lost_members_leave_half_a_transaction import ACCEPT, EU, Cluster
+from quorate.node.storage.traced_buckets import TRACES_KEY
+from tests.regressions.test_lost_members_leave_half_a_transaction import ACCEPT, EU, Cluster, named
 from tests.unit import small_cluster
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.node.registers.test_regions import lose
@@ -84,16 +87,19 @@ def key_on(cluster: Cluster, bucket: str, replicas: set[int], without: Sequence[
     raise AssertionError
 
 
-def five() -> Cluster:
-    cluster = Cluster(5, ("",), anti_entropy=True)
+def five(level: int = 3) -> Cluster:
+    cluster = Cluster(5, ("",), anti_entropy=True, level=level)
     cluster.transfer()
     return cluster
 
 
-def torn_among_five(target: str = "b") -> tuple[Cluster, str]:
+def torn_among_five(target: str = "b", level: int = 3) -> tuple[Cluster, str]:
     """Only n1 and n3 have the credit of a transfer. Also returns its key."""
-    cluster = Cluster(5, ("",))
-    debited, credited = key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3})
+    cluster = Cluster(5, ("",), level=level)
+    return cluster, tear(cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3}))
+
+
+def tear(cluster: Cluster, debited: str, credited: str, missed_too: bytes = b"") -> str:
     assert isinstance(Client(cluster, 1).multi([("DECRBY", debited, 30), ("INCRBY", credited, 30)]), list)
     cluster.world.run(2_000)
     name = credited.partition(":")[2].encode()
@@ -101,10 +107,10 @@ def torn_among_five(target: str = "b") -> tuple[Cluster, str]:
         if number not in (1, 3) and (missed := [key for key in engine.data if key[1].endswith(name)]):
             cluster.nodes[number].stop()
             cluster.kill(number)
-            for key in missed:
-                del engine.data[key]
+            for key in [*missed, (Space.META, missed_too)]:
+                engine.data.pop(key, None)
             cluster.come_back(number)
-    return cluster, credited
+    return credited
 
 
 @pytest.mark.parametrize("order, pause_ms", [(EU, 0), (EU[::-1], 4_000)])
@@ -163,21 +169,191 @@ def test_the_operator_deletes_the_bucket_and_restores_it_immediately() -> None:
     assert noted(cluster) == warned(cluster) == []
 
 
-def test_the_operator_replaces_the_bucket() -> None:
-    cluster = emptied_region()
+def step(cluster: Cluster, name: BucketGenerationStep, bucket: bytes = b"b", staged: int = 0) -> Any:
+    return cluster.call(lambda reply: cluster.nodes[2].change_bucket_generation(bucket, name, staged, reply))
+
+
+def replace_keys(cluster: Cluster, bucket: bytes = b"b") -> None:
+    assert isinstance(step(cluster, "swap", bucket, step(cluster, "stage", bucket).document["staged"]), Admin)
+
+
+def accept(cluster: Cluster, numbers: Sequence[int]) -> None:
+    options, cluster.options = cluster.options, replace(cluster.options, accept_partial_transactions=True)
+    restart(cluster, numbers)
+    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
+    cluster.options = options
+
+
+def held(level: int = 3) -> tuple[Cluster, str]:
+    cluster, credited = torn_among_five(level=level)
+    start_empty(cluster, (1, 3))
+    until_filled(cluster, credited)
+    cluster.world.run(3_000)
+    return cluster, credited
+
+
+@pytest.mark.parametrize("level, bucket", [(3, b"b"), (3, ALL_BUCKETS), (2, ALL_BUCKETS)])
+def test_the_operator_replaces_the_bucket_and_cannot_roll_that_back(level: int, bucket: bytes) -> None:
+    cluster, credited = held(level)
+    replace_keys(cluster, bucket)
+    restart(cluster, (1, 3))
+    cluster.world.run(SETTLED_MS)
+    for name in (bucket, b"b"):
+        refusal = step(cluster, "rollback", name)
+        assert "b" in named(refusal) and "quorate bucket prune" in refusal.message
+    assert read(cluster, credited) is None and warned(cluster) == [1, 3]
+    assert not cluster.nodes[1].storage.emptied.affects_live_keys, "backups are complete again"
+    assert isinstance(step(cluster, "prune", bucket), Admin)
+    cluster.world.run(200)
+    assert noted(cluster) == warned(cluster) == []
+
+
+def test_a_rollback_that_has_not_heard_of_the_loss_returns_to_refused_keys() -> None:
+    cluster, credited = held()
+    replace_keys(cluster)
+    cluster.world.run(SETTLED_MS)
+    for number in (1, 3):
+        cluster.kill(number)
+    cluster.world.run(SETTLED_MS)
     change = cluster.nodes[2].change_bucket_generation
-    staged = cluster.call(lambda reply: change(b"b", "stage", 0, reply)).document["staged"]
-    assert warned(cluster) == list(EU)
-    assert isinstance(cluster.call(lambda reply: change(b"b", "swap", staged, reply)), Admin)
-    assert cluster.balances("b:x", "b:y") == [None, None] and not noted(cluster)
+    assert isinstance(cluster.call(lambda reply: change(b"b", "rollback", 0, reply, True)), Admin)
+    cluster.come_back(1, 3)
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == "refused"
+
+
+def test_the_operator_accepts_a_rollback() -> None:
+    cluster, _ = held()
+    replace_keys(cluster)
+    accept(cluster, (1, 3))
+    cluster.world.run(3_000)
+    assert isinstance(step(cluster, "rollback"), Admin)
+    assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
+
+
+def test_other_buckets_stay_free_although_they_get_their_first_transaction() -> None:
+    cluster, _ = held()
+    replace_keys(cluster, b"c")
+    assert isinstance(step(cluster, "rollback", b"c"), Admin)
+    shared = key_on(cluster, "locks", {1, 3})
+    assert cluster.do(2, "MSET", shared, 1, "locks:other", 1) == b"OK"
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, shared) == 1
+
+
+def change(cluster: Cluster, bucket: bytes, node: int = 2, **changes: str) -> Any:
+    return cluster.call(lambda reply: cluster.nodes[node].set_bucket(bucket, changes, reply))
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_held_bucket_keeps_its_replicas_and_its_kind(level: int) -> None:
+    cluster, credited = held(level)
+    for node in (1, 2):
+        for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
+            assert "b" in named(change(cluster, b"b", node, **changes))
+    assert "b" in named(change(cluster, DEFAULTS, n="5"))
+    free = [(b"b", {"ttl": "60"}), (b"carts", {"n": "5"}), (b"new", {"conflicts": "none"}), (b"locks", {"n": "5"})]
+    for bucket, changes in free if level == 3 else free[:3]:
+        assert isinstance(change(cluster, bucket, **changes), Admin)
+        cluster.until_steady()
+    assert read(cluster, credited) == "refused"
+    accept(cluster, (1, 3))
+    cluster.world.run(3_000)
+    assert isinstance(change(cluster, b"b", n="5"), Admin)
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_plan_from_before_the_loss_waits_for_the_operator(level: int, joins: bool) -> None:
+    cluster, credited = torn_among_five(level=level)
+    lose(cluster, (1, 3))
+    if joins:
+        cluster.wait_to_join(6)
+        cluster.begin(2, MembershipChange("join", "n6"))
+    else:
+        assert "becomes" in change(cluster, b"b", n="5").document
+    start_empty(cluster, (1, 3))
+    until_filled(cluster, credited)
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == "refused"
+    assert "n1, n3 started with empty disks" in cluster.call(cluster.nodes[2].transfers).document["waiting"][0]
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b", b"c", b"locks"], reply)), Admin)
+    assert cluster.balances(credited) == [None] and not noted(cluster)
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_one_lost_disk_stops_no_plan(level: int) -> None:
+    cluster = five(level)
+    start_empty(cluster, [1])
+    cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
+    assert isinstance(change(cluster, b"b", n="5"), Admin)
+    until_released(cluster)
+    cluster.until_steady()
+    start_empty(cluster, [3])
+    cluster.wait_to_join(6)
+    cluster.begin(2, MembershipChange("join", "n6"))
+    assert cluster.balances("b:x", "b:y") == [70, 130] and not warned(cluster)
+
+
+@pytest.mark.parametrize("raised", [False, True])
+def test_at_level_2_every_bucket_counts_as_having_had_transactions(raised: bool) -> None:
+    cluster, credited = held(level=2)
+    if raised:
+        assert isinstance(cluster.call(cluster.nodes[2].raise_feature_level), Admin)
+    restart(cluster, (1, 3))
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == read(cluster, key_on(cluster, "locks", {1, 3})) == "refused"
+    assert warned(cluster) == [1, 3]
+    assert named(cluster.commit(2, MembershipChange("leave", "n3"))) == ["b", "c", "locks"]
+    accept(cluster, (1, 3))
+    until_filled(cluster)
+    assert read(cluster, credited) is None
+
+
+def test_keys_from_a_backup_of_level_2_count_as_having_had_transactions() -> None:
+    old, cluster = five(level=2), Cluster(5, ("",), anti_entropy=True)
+    backup = [(b"b", key, with_trace(max(filter(None, old.bodies(key))))) for key in (b"x", b"y")]
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
+    assert cluster.balances("b:x", "b:y") == [70, 130]
+    start_empty(cluster, (1, 3))
+    until_filled(cluster, key_on(cluster, "b", {1, 3}))
+    assert warned(cluster) == [1, 3]
+
+
+def test_at_level_2_an_emptied_member_counts_as_lost_when_another_is_given_up() -> None:
+    cluster, _ = torn_among_five(level=2)
+    lose(cluster, (3,))
+    start_empty(cluster, [1])
+    cluster.world.run(SETTLED_MS)
+    assert named(cluster.force((3,))) == ["b", "c", "locks"]
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+def test_a_silent_member_of_another_region_may_have_the_only_trace(transaction: bool) -> None:
+    cluster = Cluster(7, ("eu",) * 6 + ("us",))
+    for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
+        set_bucket(cluster, name, regions=region)
+        cluster.until_steady()
+    credited = key_on(cluster, "b", {1, 3})
+    if transaction:
+        tear(cluster, "c:y", credited, missed_too=TRACES_KEY)
+    traced = [number for number, engine in cluster.engines.items() if (Space.META, TRACES_KEY) in engine.data]
+    assert traced == ([1, 3, 7] if transaction else [])
+    lose(cluster, (7,))
+    start_empty(cluster, (1, 3))
+    until_filled(cluster, credited)
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == "refused"
+    assert "Start or remove n7" in cluster.nodes[1].report()["partial_transactions"]
+    cluster.come_back(7)
+    cluster.world.run(SETTLED_MS)
+    assert (read(cluster, credited), warned(cluster)) == (("refused", [1, 3]) if transaction else (None, []))
 
 
 def test_the_operator_accepts_the_keys_as_they_are() -> None:
     cluster = emptied_region()
-    options, cluster.options = cluster.options, replace(cluster.options, accept_partial_transactions=True)
-    restart(cluster, EU)
-    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
-    cluster.options = options
+    accept(cluster, EU)
     restart(cluster, EU)
     until_filled(cluster)
     assert cluster.balances("b:x", "b:y") == [70, 100] and not warned(cluster)
@@ -212,8 +388,9 @@ def until_released(cluster: Cluster) -> None:
     assert not noted(cluster)
 
 
-def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
-    cluster = five()
+@pytest.mark.parametrize("level", [2, 3])
+def test_disks_that_are_lost_one_after_the_other_need_no_operator(level: int) -> None:
+    cluster = five(level)
     for number in (1, 3, 2):
         start_empty(cluster, [number])
         assert noted(cluster) == [number]
@@ -221,8 +398,9 @@ def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
     assert cluster.balances("b:x", "b:y") == [70, 130]
 
 
-def test_a_power_failure_is_no_lost_disk() -> None:
-    cluster = five()
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_power_failure_is_no_lost_disk(level: int) -> None:
+    cluster = five(level)
     cluster.kill(3)
     cluster.engines[3].lose_power()
     start_empty(cluster, [1])
@@ -232,8 +410,9 @@ def test_a_power_failure_is_no_lost_disk() -> None:
 
 
 @pytest.mark.parametrize("silent", [False, True])
-def test_a_member_of_another_region_need_not_answer(silent: bool) -> None:
-    cluster = Cluster(anti_entropy=True)
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_member_of_another_region_need_not_answer(silent: bool, level: int) -> None:
+    cluster = Cluster(anti_entropy=True, level=level)
     cluster.transfer()
     start_empty(cluster, [1])
     cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
@@ -243,13 +422,10 @@ def test_a_member_of_another_region_need_not_answer(silent: bool) -> None:
     assert not warned(cluster)
 
 
-@pytest.mark.parametrize("level, transactions", [(3, False), (2, True)])
-def test_two_lost_disks_need_no_operator_without_traces(level: int, transactions: bool) -> None:
-    cluster = Cluster(5, ("",), anti_entropy=True, level=level)
-    if transactions:
-        cluster.transfer()
+def test_two_lost_disks_need_no_operator_without_traces() -> None:
+    cluster = Cluster(5, ("",), anti_entropy=True)
     start_empty(cluster, (1, 3))
-    assert noted(cluster) == ([1, 3] if level == 3 else [])
+    assert noted(cluster) == [1, 3]
     until_released(cluster)
     assert read(cluster, key_on(cluster, "b", {1, 3})) is None
 
@@ -264,8 +440,9 @@ def test_two_of_five_replicas_lose_nothing() -> None:
     assert cluster.balances("b:x", "b:y") == [70, 130]
 
 
-def test_founders_and_newcomers_have_no_note() -> None:
-    cluster = five()
+@pytest.mark.parametrize("level", [2, 3])
+def test_founders_and_newcomers_have_no_note(level: int) -> None:
+    cluster = five(level)
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))
     cluster.run_until(lambda: 6 in cluster.nodes, "n6 starts")

@@ -15,10 +15,12 @@ from typing import Annotated, Final
 import msgspec
 
 from quorate.core.keyspace import split_storage_key
-from quorate.core.ranges import Bucket, Count
+from quorate.core.ranges import COUNT_MAX, Bucket, Count
 from quorate.core.record_types import Pending, Trace
 
 TRACES_LEVEL: Final = 3
+UNTRACED_LEVEL: Final = 2
+"""It has transactions, but they leave no traces."""
 TRACED_BUCKETS_MAX: Final = 1_000
 """Of one node's notes. With more, all buckets count as traced."""
 
@@ -39,6 +41,9 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     """Every bucket generation with a lower id may have any trace."""
     emptied: Count = 0
     """In a reply: the node had lost its disk by this ring version (`node.ring.emptied_check`). 0: not emptied."""
+
+
+UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 
 
 def trace_left_by(pending: Pending, key: bytes) -> int:

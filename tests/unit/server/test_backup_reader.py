@@ -6,17 +6,21 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
+from quorate.core.buckets import BucketTable
 from quorate.core.envelope import digest_of, pack
 from quorate.core.hints import Hint, hint_key, pack_hint
 from quorate.core.keyspace import storage_key
 from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling, encode_record
+from quorate.core.transaction_traces import ANY, Traces
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import read_records
-from tests.unit.server.test_backup_parts import IDS, Node
+from tests.unit.server.test_backup_parts import IDS, Node, metadata
 
 A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
 
@@ -110,3 +114,29 @@ def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:
     damaged = pack(digest_of(A, body(1)), 0, body(1))[:-1] + b"x"
     nodes[0].engine.write([(Space.DATA, A, damaged), (Space.HINTS, hint_key(3, B), b"no hint")])
     assert read(nodes) == ({A: body(1)}, 2)
+
+
+@pytest.mark.parametrize(
+    ("level", "noted", "expected"),
+    [
+        (1, Traces(), set()),
+        (2, Traces(), {b"b"}),
+        (3, Traces(), set()),
+        (3, Traces({b"b": ANY}), {b"b"}),
+        (3, Traces({}, all_before=5), {b"b"}),
+    ],
+)
+def test_records_from_level_2_count_as_traced(
+    nodes: list[Node], level: int, noted: Traces, expected: set[bytes]
+) -> None:
+    """A raise of the level leaves its notes on the nodes, and nothing in the records."""
+    for node in nodes:
+        node.metadata = metadata(3, BucketTable(3).changed(b"b", {"conflicts": "none"})).at_level(level)
+        store(node, A, body(1))
+        store(node, C, body(1))
+        node.back_up(IDS[0])
+    backup = chosen_backup(nodes[0].folder, None)
+    for name, part in backup.parts.items():
+        backup.parts[name] = replace(part, feature_level=level, traces=msgspec.msgpack.encode(noted).hex())
+    read_records(backup)
+    assert (backup.traces, backup.untraced) == (dict.fromkeys(expected, ANY), expected)

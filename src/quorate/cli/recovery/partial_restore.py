@@ -1,7 +1,7 @@
 """Refuse a restore that could load part of a transaction.
 
 Each key that a transaction wrote together with others has a trace (`core.transaction_traces`). So only buckets with
-traces in the backup matter, and a backup from before feature level 3 is never refused.
+traces in the backup matter. Feature level 2 left none, so all its `conflicts=none` buckets count as having them.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ from collections.abc import Callable, Sequence
 
 from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.core.errors import CallerError
-from quorate.core.ring.losses import listed
-from quorate.core.ring.partial_transactions import BUCKETS_NAMED_MAX
-from quorate.core.transaction_traces import ACROSS_BUCKETS
+from quorate.core.record import decode_record
+from quorate.core.record_types import NO_BALLOT
+from quorate.core.registers import encode_register, trace_in
+from quorate.core.ring.partial_transactions import some_listed
+from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY
 from quorate.server.backups.parts import Backup
 
 
@@ -33,7 +35,7 @@ class PartialRestore:
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
         others = sorted(set(sharing) - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
-            reason = f"They may also have written {_named(others)}, which this command does not load"
+            reason = f"They may also have written {some_listed(others)}, which this command does not load"
             raise _refusal(torn, reason, "restore all buckets, without --bucket and --merge")
 
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
@@ -45,13 +47,13 @@ class PartialRestore:
             raise _refusal(used, "The keys that are there keep their values", "use --replace instead of --merge")
 
 
-def _named(buckets: Sequence[bytes]) -> str:
-    more = len(buckets) - BUCKETS_NAMED_MAX
-    return listed(buckets[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+def with_trace(body: bytes) -> bytes:
+    """The record `body` of a bucket in `Backup.untraced`, so that the cluster notes that bucket."""
+    return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 
 def _refusal(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
     return CallerError(
-        f"nothing was restored: transactions could be half-applied in {_named(buckets)}. {reason}. Either {way_out},"
-        " or add --accept-partial-transactions"
+        f"nothing was restored: transactions could be half-applied in {some_listed(buckets)}. {reason}."
+        f" Either {way_out}, or add --accept-partial-transactions"
     )

@@ -31,7 +31,7 @@ from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
 from quorate.cli.recovery.merged_buckets import LeftOut
-from quorate.cli.recovery.partial_restore import PartialRestore
+from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
@@ -48,6 +48,7 @@ from quorate.core.limits import (
 )
 from quorate.core.pages.layout import roots_in
 from quorate.core.tables.table import DESCRIPTION_KEY
+from quorate.core.transaction_traces import TRACES_LEVEL
 from quorate.server.backups.parts import Backup, chosen_backup
 from quorate.server.backups.reader import BackupReader
 
@@ -204,8 +205,9 @@ def _load(
     backup: Backup, source: bytes, target: bytes, node: str, password: str | None, left_out: LeftOut, staged: int = 0
 ) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
+    untraced = backup.untraced if backup.untraced and _level(node, password) >= TRACES_LEVEL else set()
     with closing(BackupReader(backup, source)) as reader:
-        loader = _Loader(reader, target, Patience(), left_out, staged)
+        loader = _Loader(reader, target, Patience(), left_out, staged, untraced)
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
@@ -238,10 +240,15 @@ def _check(backup: Backup, incomplete: bool) -> None:
 
 def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, Any]]:
     """The members of the cluster. Raises `CallerError` if they cannot take this backup."""
+    if backup.feature_level > FEATURE_LEVEL_MIN:
+        _check_level(backup, _level(node, password))
     with Link(node, password) as link:
-        if backup.feature_level > FEATURE_LEVEL_MIN:
-            _check_level(backup, link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
         return list(link.document("KV.RING")["members"])
+
+
+def _level(node: str, password: str | None) -> int:
+    with Link(node, password) as link:
+        return int(link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
 
 
 def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
@@ -275,8 +282,15 @@ class _Loader:
     """Sends the records of `reader`, in batches, as those of bucket `target` (empty: of their own)."""
 
     def __init__(
-        self, reader: BackupReader, target: bytes, patience: Patience, left_out: LeftOut, staged: int = 0
+        self,
+        reader: BackupReader,
+        target: bytes,
+        patience: Patience,
+        left_out: LeftOut,
+        staged: int,
+        untraced: set[bytes],
     ) -> None:
+        self._untraced = untraced
         self._left_out = left_out
         self._action = [b"STAGED", b"%d" % staged] if staged else [b"RECORDS"]
         self.reader = reader
@@ -321,11 +335,12 @@ class _Loader:
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int]]:
         """Commands to send one after the other, each with a bucket in it, and the number of their records."""
         batch = _Batch(self._action)
-        for stored_key, body in self.reader.records():
+        for stored_key, stored in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
             if self._left_out.skips(bucket, self._target or bucket):
                 continue
             name = canonical_name(self._target or bucket, key)
+            body = with_trace(stored) if bucket in self._untraced else stored
             if key == DESCRIPTION_KEY:
                 self.tables.append(self._target or bucket)
             if len(body) > RECORD_BYTES_MAX:

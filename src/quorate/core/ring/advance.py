@@ -136,7 +136,7 @@ class Quorum(msgspec.Struct, frozen=True):
 class Waiting(msgspec.Struct, frozen=True):
     """What the next stage waits for, as `transfers` shows it."""
 
-    what: Literal["connection", "filling", "confirmation"]
+    what: Literal["connection", "filling", "confirmation", "remedy"]
     members: tuple[int, ...]
     """Connection and filling: all of them must connect, or be filled. Confirmation: those who have not confirmed;
     `missing` of them would do, as far as the partitions have them in common."""
@@ -150,6 +150,8 @@ class Waiting(msgspec.Struct, frozen=True):
         who = ", ".join(names.get(number, f"member {number}") for number in self.members)
         if self.what == "connection":
             return f"{who} must connect first; until then reads and writes go on as before"
+        if self.what == "remedy":
+            return f"{who} started with empty disks, and transactions could be half-applied. See `quorate status`"
         waiting = "1 partition waits" if self.partitions == 1 else f"{self.partitions} partitions wait"
         several = self.missing > 1
         if self.what == "filling":

@@ -8,7 +8,7 @@ a transaction and keep the others. The others have a trace (`core.transaction_tr
 
 Where the traces are unknown, every bucket counts as having both.
 
-Members that have lost their disks lose the same writes as members that are given up (`exposure`).
+Members that have lost their disks lose the same writes as members that are given up (`LostDisks`).
 """
 
 from __future__ import annotations
@@ -18,20 +18,18 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core.buckets import DEFAULTS
+from quorate.core.bucket_generations import BucketGenerations
+from quorate.core.buckets import DEFAULTS, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import bucket_name
 from quorate.core.plain_text import shell_word
-from quorate.core.ranges import COUNT_MAX
 from quorate.core.ring.losses import Extent, extents, listed
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.transition import side_of
 from quorate.core.store import Remedy
-from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY, TRACES_LEVEL, Traces
+from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY, TRACES_LEVEL, UNKNOWN_TRACES, UNTRACED_LEVEL, Traces
 
 BUCKETS_NAMED_MAX: Final = 100
-_TRANSACTIONS_LEVEL: Final = 2
-_UNKNOWN: Final = Traces({}, COUNT_MAX)
 
 
 class Survey(NamedTuple):
@@ -42,7 +40,7 @@ class Survey(NamedTuple):
     """Members that may have lost writes themselves, and have not been filled again."""
     silent: Sequence[int] = ()
     lost_disks: str = ""
-    """The `Exposure.notice` that bars a plan: new replicas would vote with the incomplete copies."""
+    """The `LostDisks.notice` that bars a plan: new replicas would vote with the incomplete copies."""
 
 
 class Exposure(NamedTuple):
@@ -51,36 +49,89 @@ class Exposure(NamedTuple):
     buckets: list[bytes]
     spreads: bool
     """The missing part of a transaction may belong in a bucket that is not listed."""
+    replaced: list[bytes]
+    """Buckets that are affected only in the keys which they keep for a rollback."""
 
-    def notice(self, members: Sequence[str]) -> str:
+    @property
+    def names(self) -> frozenset[bytes] | None:
+        """The buckets whose keys from before the loss are withheld; None: all with `conflicts=none`."""
+        return None if self.spreads else frozenset([*self.buckets, *self.replaced])
+
+
+class LostDisks(NamedTuple):
+    """What one member knows about the members that have lost their disks."""
+
+    emptied: Mapping[int, int] = {}
+    """Member → the ring version by which it had lost its disk."""
+    version: int = 0
+    """Later losses count only together with earlier ones."""
+    notes: Sequence[Traces] = ()
+    silent: Sequence[int] = ()
+    """Members whose traces are missing from `notes`."""
+
+    def exposure(self, metadata: ClusterMetadata) -> Exposure:
+        """A member has lost nothing of a bucket generation that began later."""
+        metadata = replace(metadata, buckets=metadata.read_table())
+        is_known = metadata.level >= TRACES_LEVEL and not self.silent
+        traces_by_name = _traces_by_name(metadata, self.notes if is_known else [UNKNOWN_TRACES])
+        found: set[bytes] = set()
+        replaced: set[bytes] = set()
+        for until in sorted({one for one in self.emptied.values() if one <= self.version}):
+            lost = _lost_with(metadata, [member for member, one in self.emptied.items() if one >= until])
+            for name in _among(metadata, lost, lost, traces_by_name):
+                entry = metadata.bucket_generations.entry(name)
+                if entry.live <= until:
+                    found.add(name)
+                elif entry.previous is not None and entry.previous <= until:
+                    replaced.add(name)
+        spreads = any(traces_by_name[name] & ACROSS_BUCKETS for name in found)
+        return Exposure(sorted(found), spreads, sorted(replaced - found))
+
+    def notice(self, metadata: ClusterMetadata) -> str:
         """What is wrong, and the ways out. Empty if nothing is."""
-        if not self.buckets:
-            return ""
-        shown = self.buckets[:BUCKETS_NAMED_MAX]
-        more = f" and {len(self.buckets) - len(shown)} more" if len(self.buckets) > len(shown) else ""
-        where = "any conflicts=none bucket" if self.spreads else "these buckets"
-        return (
-            f"transactions could be half-applied in {listed(shown)}{more}, because {', '.join(members)} started with"
-            f" empty disks. These nodes do not vote on {where}, so keys are unavailable. Either delete the named"
-            " buckets with `quorate bucket delete` and restore a backup from before the loss, or restart these nodes"
-            " with `--accept-partial-transactions` to keep the keys as they are"
-        )
+        found = self.exposure(metadata)
+        cause = f"because {_members(metadata, self.emptied)} started with empty disks"
+        if metadata.level < TRACES_LEVEL:
+            cause += f". Feature level {metadata.level} does not record which buckets have had transactions"
+        elif self.silent:
+            cause += f". Start or remove {_members(metadata, self.silent)}, to learn which have had transactions"
+        accept = "restart the emptied nodes with `--accept-partial-transactions` to keep the keys as they are"
+        if found.buckets:
+            where = "any conflicts=none bucket" if found.spreads else "these buckets"
+            return (
+                f"transactions could be half-applied in {some_listed(found.buckets)}, {cause}. The emptied nodes do"
+                f" not vote on {where}, so keys are unavailable. Either delete the named buckets with `quorate bucket"
+                f" delete` and restore a backup from before the loss, or {accept}"
+            )
+        if found.replaced:
+            return (
+                f"transactions could be half-applied in the previous keys of {some_listed(found.replaced)}, {cause}."
+                f" Either delete those keys with `quorate bucket prune`, or {accept}"
+            )
+        return ""
 
 
-def exposure(metadata: ClusterMetadata, emptied: Mapping[int, int], version: int, notes: Sequence[Traces]) -> Exposure:
-    """As seen by a member that had lost its disk by the ring `version`. `emptied` has this version of each one.
+def _members(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
+    return ", ".join(member.name for member in metadata.ring.members if member.number in numbers)
 
-    A member has lost nothing of a bucket that was deleted or replaced later.
-    """
-    metadata = replace(metadata, buckets=metadata.read_table())
-    traces_by_name = _traces_by_name(metadata, notes)
-    found: set[bytes] = set()
-    for until in sorted({one for one in emptied.values() if one <= version}):
-        lost = _lost_with(metadata, [member for member, one in emptied.items() if one >= until])
-        for name in _among(metadata, lost, lost, traces_by_name):
-            if metadata.bucket_generations.entry(name).live <= until:
-                found.add(name)
-    return Exposure(sorted(found), any(traces_by_name[name] & ACROSS_BUCKETS for name in found))
+
+def some_listed(names: Sequence[bytes]) -> str:
+    """The first of these buckets, in a message."""
+    more = len(names) - BUCKETS_NAMED_MAX
+    return listed(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def moves_any(
+    before: BucketTable, after: BucketTable, table: BucketGenerations, names: Collection[bytes] | None, version: int
+) -> bool:
+    """Does a `conflicts=none` bucket among `names` (None: all), with keys from up to the ring `version`, get other
+    replicas or another kind? Those would serve the keys that the emptied members withhold."""
+    for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
+        old, new = before.properties(name), after.properties(name)
+        moves = (old.conflicts, old.n, old.regions) != (new.conflicts, new.n, new.regions)
+        if moves and old.serialised and min(table.entry(name).kept()) <= version:
+            return True
+    return False
 
 
 def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
@@ -100,7 +151,7 @@ def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
     if not names:
         return begun
     for name in names:
-        if begun.level < _TRANSACTIONS_LEVEL or not begun.read_table().properties(name).serialised:
+        if begun.level < UNTRACED_LEVEL or not begun.read_table().properties(name).serialised:
             raise CallerError(f"{listed([name])} has no transactions. Leave it out of --delete-bucket")
     return replace(begun, used_bucket_generations=begun.bucket_generations.deleted(names, begun.ring.version))
 
@@ -118,13 +169,13 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
     transition = begun.ring.transition
     if transition is None or not transition.stopped:
         return []
-    if remedy.accept_partial_transactions or begun.level < _TRANSACTIONS_LEVEL:
+    if remedy.accept_partial_transactions or begun.level < UNTRACED_LEVEL:
         return []
     members = {member.number: member.name for member in transition.before.members}
     silent = [members[number] for number in survey.silent if number in members]
     unfilled = [members[number] for number in survey.unfilled if number in members]
     if begun.level < TRACES_LEVEL or silent:
-        survey = survey._replace(traces=[_UNKNOWN])
+        survey = survey._replace(traces=[UNKNOWN_TRACES])
     deleted = remedy.bucket_names()
     names = [name for name in _affected(begun, survey) if name not in deleted]
     if not names:
@@ -179,11 +230,10 @@ def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[
 
 def _message(names: list[bytes], reasons: list[str]) -> str:
     shown = names[:BUCKETS_NAMED_MAX]
-    more = f" and {len(names) - len(shown)} more" if len(names) > len(shown) else ""
     ways = ["bring the lost members back"]
     if DEFAULTS not in names:
         options = " ".join(f"--delete-bucket={shell_word(name)}" for name in shown)
         ways.append(f"add `{options}` to delete all their keys, and then restore a backup")
     ways.append("or add `--accept-partial-transactions` to keep the keys as they are")
-    where = f"transactions could remain half-applied in {listed(shown)}{more}"
+    where = f"transactions could remain half-applied in {some_listed(names)}"
     return f"{where}. {'. '.join(reasons)}. Either {'; '.join(ways)}"

@@ -124,6 +124,7 @@ class Inspection:
             "trees": self._storage.trees.report(),
             "store_damage": self._storage.records.damage.notice,
             "partial_transactions": self._storage.emptied.notice,
+            **({"emptied_by_ring_version": emptied} if (emptied := self._storage.emptied.version) else {}),
             "anti_entropy": self._anti_entropy(),
             "sweep": self._sweep(),
             "transfer": self._transfer(),

@@ -23,13 +23,14 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL
+from quorate.core.bucket_generations import BUCKET_GENERATIONS_LEVEL, UNUSED
 from quorate.core.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.messages import StandingAsk
 from quorate.core.ring.advance import Quorum
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.partial_transactions import moves_any
 from quorate.core.ring.regions import nodes_of_largest, regions_of
 from quorate.core.ring.succession import (
     CONVERSION_LEVEL,
@@ -49,6 +50,7 @@ from quorate.node.ring.bucket_survey import Survey, survey
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.obstacles import no_majority, removal_of
+from quorate.node.ring.trace_survey import TraceSurvey
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.hints import HintStore
 from quorate.node.view import ClusterView
@@ -82,7 +84,9 @@ class BucketChanges:
         decisions: RingDecisions,
         replica: Replica,
         hints: HintStore,
+        traces: TraceSurvey,
     ) -> None:
+        self._traces = traces
         self._replica = replica
         self._hints = hints
         self._ports = ports
@@ -123,10 +127,10 @@ class BucketChanges:
             if bucket != DEFAULTS:
                 check_bucket_name(bucket)
             # What makes no sense now is refused at once, with or without a majority in reach.
-            wanted = _table(self._view.metadata, bucket, changes).properties(bucket)
+            before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
         except CallerError as error:
             return Failure("caller", str(error))
-        stuck = await no_majority(self._ports, self._peers, self._rings)
+        stuck = await no_majority(self._ports, self._peers, self._rings) or await self._withheld(before, table)
         if stuck is not None:
             return stuck
         while True:
@@ -145,7 +149,17 @@ class BucketChanges:
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
-        return await self._result(bucket, changes, wanted, found is not None, ends_ms)
+        return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
+
+    async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
+        """A failure if the change would serve keys that members withhold after lost disks."""
+        lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
+        if lost is None or not lost.emptied:
+            return None
+        present = self._view.metadata
+        if not moves_any(before, after, present.bucket_generations, lost.exposure(present).names, lost.version):
+            return None
+        return Failure("caller", f"nothing was changed: {lost.notice(present)}")
 
     async def _decide(
         self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float

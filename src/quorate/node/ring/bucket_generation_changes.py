@@ -20,14 +20,16 @@ from quorate.core.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.core.late_writes import LATE_WRITES_LEVEL, REPLY_DELAY_MS, could_acknowledge
 from quorate.core.messages import StandingAsk, StatusRequest
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.partial_transactions import LostDisks
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Admin, BucketGenerationStep, Failure
 from quorate.node.peers.peers import Peers
-from quorate.node.peers.steps import answers, pause, run
+from quorate.node.peers.steps import Wait, answers, pause, run
 from quorate.node.ports import Ports
 from quorate.node.ring.decisions import RingDecisions
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.obstacles import no_majority
+from quorate.node.ring.trace_survey import TraceSurvey
 from quorate.node.serving.write_holds import WriteHolds
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView
@@ -57,7 +59,9 @@ class BucketGenerationChanges:
         rings: RingKeeper,
         decisions: RingDecisions,
         storage: Storage,
+        traces: TraceSurvey,
     ) -> None:
+        self._traces = traces
         self._ports = ports
         self._view = view
         self._peers = peers
@@ -105,6 +109,7 @@ class BucketGenerationChanges:
 
     def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply, force: bool = False) -> None:
         """See `core.store.ClusterAdmin.change_bucket_generation`."""
+        lost = LostDisks()
 
         def changed(present: ClusterMetadata, version: int) -> BucketGenerations:
             table = present.bucket_generations
@@ -118,11 +123,14 @@ class BucketGenerationChanges:
                 case "rollback" if staged and table.entry(bucket).changed != staged:
                     raise CallerError(CHANGED)
                 case "rollback":
-                    return table.rolled_back(bucket, version)
+                    return _unless_partial(present, table.rolled_back(bucket, version), lost)
                 case "prune":
                     return table.without_previous(bucket, version)
 
         async def taken() -> Admin | Failure:
+            nonlocal lost
+            if step == "rollback":
+                lost = await Wait(self._traces.lost_disks)
             if self._view.region_of and step in ("stage", "swap"):
                 failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
                 if failure is not None:
@@ -228,6 +236,15 @@ def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tupl
         for region in dict.fromkeys(regions):
             members = [member for member in view.names if view.region_of.get(member) == region]
             yield members, min(2, len(members)) if view.level >= LATE_WRITES_LEVEL else 1
+
+
+def _unless_partial(present: ClusterMetadata, table: BucketGenerations, lost: LostDisks) -> BucketGenerations:
+    """`table`. Raises `CallerError` if it returns to keys that may have half a transaction since disks were `lost`."""
+    if lost.emptied:
+        after = lost.exposure(replace(present, used_bucket_generations=table))
+        if not set(after.buckets) <= set(lost.exposure(present).buckets):
+            raise CallerError(f"nothing was changed: {lost.notice(present)}")
+    return table
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:

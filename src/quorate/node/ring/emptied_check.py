@@ -3,10 +3,11 @@
 A member that starts with an empty store, unless it founds or joins the cluster, is *emptied*, and notes that. It asks
 the other members for their traces, and whether they are emptied too. While the emptied members could have lost part of
 a transaction (`core.ring.partial_transactions`), they abstain on the affected buckets. A member drops its note when it
-is filled and no bucket is affected, or when it runs with `--accept-partial-transactions`.
+is filled and no bucket is affected, not even in the keys that it keeps for a rollback, or when it runs with
+`--accept-partial-transactions`.
 
 Two emptied replicas see each other's notes: each one's filling waits for the other, and each new connection voids the
-member's last answer. A fellow replica that has not answered counts as emptied. Other silent members do not count.
+member's last answer. A fellow replica that has not answered counts as emptied. Any silent member may have any trace.
 
 Rejected: to drop the note if all sources of the filling were whole. The first emptied replica to finish looks whole.
 """
@@ -20,15 +21,13 @@ from typing import Final
 from quorate.core.buckets import DEFAULTS
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
-from quorate.core.messages import TracesAsk
-from quorate.core.ring.partial_transactions import Exposure, exposure, may_have_lost_writes
-from quorate.core.transaction_traces import TRACES_LEVEL, Traces
+from quorate.core.ring.partial_transactions import LostDisks, may_have_lost_writes
+from quorate.core.transaction_traces import UNTRACED_LEVEL, Traces
 from quorate.node.healing.filling import Filling
-from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.trace_survey import TIMEOUT_MS
+from quorate.node.ring.trace_survey import Replies, ask_for_traces
 from quorate.node.storage.emptied_note import NOT_KNOWN
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
@@ -62,6 +61,11 @@ class EmptiedCheck:
         self._clear = False
         self._was_clear = False
         """Then its own disk alone has lost nothing, even if a bucket's n is lowered before it is filled."""
+        self._lost = LostDisks()
+        """What it was last judged by."""
+        self._complete: LostDisks | None = None
+        """The first answers of all members since the last lost disk. Later traces are of whole transactions."""
+        self._announced: LostDisks | None = None
         self._first_version = view.version
 
     def start(self) -> None:
@@ -105,20 +109,23 @@ class EmptiedCheck:
         if not knows_ring:
             return
         accepted = self._ports.options.accept_partial_transactions
-        if view.level < TRACES_LEVEL or not view.has_registers or not view.is_member or accepted:
+        if view.level < UNTRACED_LEVEL or not view.has_registers or not view.is_member or accepted:
             self._drop()
             return
         connected = [member for member in view.other_numbers if self._peers.connected(member)]
         self._ask(connected)
         if not self._judged and all(member in self._answers for member in connected):
             self._judge()
-        if self._judged and self._clear and not self._filling.partitions and not note.votes_forgotten():
+        is_filled = not self._filling.partitions and not note.votes_forgotten()
+        if self._judged and self._clear and is_filled:
             self._drop()
+        elif self._judged:  # Members that have yet to connect are no news while this one is being filled.
+            self._announce(self._lost if is_filled else self._lost._replace(silent=()))
 
     def _drop(self) -> None:
         """Raises `StorageError`."""
         self._note.write(0)
-        self._announce("")
+        self._announce(LostDisks())
 
     def _ask(self, connected: list[int]) -> None:
         """Ask those that have no answer yet. While a bucket may be affected, ask all again from time to time."""
@@ -128,9 +135,9 @@ class EmptiedCheck:
             if member not in self._asking and (again or member not in self._answers):
                 self._asked_ms = now_ms
                 token = self._asking[member] = object()
-                ask(self._peers, [member], TracesAsk, TIMEOUT_MS, partial(self._on_answer, member, token))
+                ask_for_traces(self._view, self._peers, [member], partial(self._on_answer, member, token))
 
-    def _on_answer(self, member: int, token: object, answers: Answers) -> None:
+    def _on_answer(self, member: int, token: object, answers: Replies) -> None:
         if self._asking.get(member) is not token:
             return
         del self._asking[member]
@@ -147,18 +154,31 @@ class EmptiedCheck:
         notes = [self._traced.traces(), *answers.values()]
         emptied = {member: answer.emptied for member, answer in answers.items() if answer.emptied}
         emptied[self._ports.number] = note.version
-        fellows = self._fellows()
-        silent = {member: NOT_KNOWN for member in others if member in fellows and member not in answers}
-        is_harmless = self._was_clear and len(emptied) == 1
-        known = exposure(view.metadata, emptied, note.version, [] if is_harmless else notes)
-        possible = exposure(view.metadata, emptied | silent, note.version, notes) if silent else known
-        note.buckets = None if possible.spreads else frozenset(possible.buckets)
-        # A silent replica may also have the only trace.
-        unsure = bool(silent) and may_have_lost_writes(view.metadata, [*emptied, *silent])
-        self._judged, self._clear = True, not possible.buckets and not unsure
+        silent = [member for member in others if member not in answers]
+        self._lost = self._weighed(LostDisks(emptied, note.version, notes, silent))
+        found = [self._lost.exposure(view.metadata)]
+        fellows = dict.fromkeys(sorted(self._fellows().intersection(silent)), NOT_KNOWN)
+        if fellows:
+            found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
+        names = [one.names for one in found]
+        note.buckets = None if None in names else frozenset().union(*filter(None, names))
+        # A silent fellow may be emptied and, with the other silent members, also have the only trace.
+        unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
+        self._judged, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
-        self._keep_traces(known, notes)
-        self._announce(known.notice(self._peers.names(sorted(emptied))))
+        self._announced = None
+        if found[0].buckets:
+            self._keep_traces(notes)
+
+    def _weighed(self, lost: LostDisks) -> LostDisks:
+        """`lost`, without what has happened since all members answered, and so cannot have lost anything."""
+        if self._was_clear and len(lost.emptied) == 1:
+            return LostDisks()
+        if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():
+            return lost._replace(notes=self._complete.notes, silent=())
+        if not lost.silent:
+            self._complete = lost
+        return lost
 
     def _fellows(self) -> set[int]:
         """The members that vote on any register together with this one."""
@@ -167,16 +187,21 @@ class EmptiedCheck:
         groups = {placement.homes for bucket in kinds.values() for placement in bucket.placements}
         return {member for group in groups if me in group for member in group}
 
-    def _keep_traces(self, found: Exposure, notes: list[Traces]) -> None:
+    def _keep_traces(self, notes: list[Traces]) -> None:
         """The members that have reported them may be away after this node's next start."""
         for traces in notes:
             for bucket, trace in traces.buckets.items():
-                if found.buckets and self._note.covers(storage_key(0, bucket, b"")):
+                if self._note.covers(storage_key(0, bucket, b"")):
                     self._traced.note(storage_key(0, bucket, b""), trace)
 
-    def _announce(self, notice: str) -> None:
-        if notice != self._note.notice:
-            self._note.notice = notice
+    def _announce(self, lost: LostDisks) -> None:
+        if lost == self._announced:
+            return
+        self._announced, note, metadata = lost, self._note, self._view.metadata
+        notice = lost.notice(metadata)
+        note.affects_live_keys = bool(notice and lost.exposure(metadata).buckets)
+        if notice != note.notice:
+            note.notice = notice
             if notice:
                 log.error("%s", notice)
             else:

@@ -12,6 +12,9 @@ on only an operator can do that, since a write may have found no other node than
 A change of `conflicts` needs every member, and its bucket is less available while it runs. So it is taken back if a
 member stays unreachable.
 
+A member that withholds registers after lost disks objects to a stage that would let others serve them
+(`node.ring.emptied_check`). Commands refuse such a plan, but it may have begun before the loss.
+
 Where there is nothing to move, a plan takes a few round trips: each member reports to the first voter as soon as it has
 adopted a stage, or is filled, and that one looks then.
 
@@ -24,8 +27,11 @@ import logging
 import math
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.core.errors import CallerError
 from quorate.core.messages import StandingAsk, StandingReply
+from quorate.core.ranges import COUNT_MAX
 from quorate.core.ring.advance import Waiting, may_advance, readers_away
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.succession import advanced, taken_back
@@ -39,6 +45,7 @@ from quorate.node.ring.gossip import GossipRounds
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.obstacles import blocked_by
 from quorate.node.ring.plan_filling import PlanFilling
+from quorate.node.storage.emptied_note import EmptiedNote
 from quorate.node.view import ClusterView
 
 log = logging.getLogger(__name__)
@@ -48,6 +55,8 @@ LOOK_SOON_MS: Final = 1.0
 """After a report, so that several that come together are looked at once."""
 UNASKED: Final = 0
 """The id of a `StandingReply` that answers no question."""
+BARRED: Final = (COUNT_MAX, 0)
+"""The `filled` of an answer that objects to the next stage. It is no ring's rank, so 0.2 reads "not filled"."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
 LEAVER_PATIENCE_MS: Final = 60_000.0
@@ -72,6 +81,7 @@ class PlanDriver:
         decisions: RingDecisions,
         gossip: GossipRounds,
         plan_filling: PlanFilling,
+        emptied: EmptiedNote,
     ) -> None:
         self._ports = ports
         self._view = view
@@ -80,6 +90,9 @@ class PlanDriver:
         self._decisions = decisions
         self._gossip = gossip
         self._plan_filling = plan_filling
+        self._emptied = emptied
+        self._barring: tuple[int, ...] = ()
+        """The members that objected to the next stage when this node last asked."""
         self._may_since_ms: float | None = None
         """Since when the next stage could be decided, as far as gossip tells."""
         self._busy = False
@@ -99,7 +112,7 @@ class PlanDriver:
 
     def on_ring(self) -> None:
         """This node goes by a newer ring: a new stage of a plan, perhaps."""
-        transition = self._view.ring.transition
+        transition, self._barring = self._view.ring.transition, ()
         if transition is None or transition.reads_before:
             self._reported = {}
         if transition is not None:
@@ -138,10 +151,12 @@ class PlanDriver:
 
     def waiting(self) -> Waiting | None:
         """What the next stage waits for as far as this node knows; None: for nothing. Only during a plan."""
-        return self._judge({})
+        barred = Waiting("remedy", self._barring, len(self._barring), 0) if self._barring else None
+        return self._judge({}) or barred
 
     def on_ask(self, member: int, message: StandingAsk) -> None:
-        self._ports.transport.send(member, self._standing(message.id))
+        standing = self._standing(message.id)
+        self._ports.transport.send(member, replace(standing, filled=BARRED) if self._emptied.bars_plan() else standing)
 
     def _standing(self, number: int) -> StandingReply:
         serves = self._view.serves
@@ -276,7 +291,10 @@ class PlanDriver:
 
     def _asked(self, answers: Answers) -> None:
         transition = self._view.ring.transition
-        if transition is None or self._judge(answers) is not None:
+        barring = [number for number, answer in answers.items() if answer.filled == BARRED]
+        barring += [self._ports.number] * self._emptied.bars_plan()
+        self._barring = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
+        if transition is None or self._barring or self._judge(answers) is not None:
             self._rest()
             return
         plan, stage = transition.plan, transition.stage

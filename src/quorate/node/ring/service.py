@@ -70,8 +70,7 @@ class RingService:
     ) -> None:
         """`on_member_connected(number)`: somebody who has become a member is connected already."""
         self._ports, self._view, self._peers = ports, view, peers
-        self._rings = rings
-        self._storage = storage
+        self._rings, self._storage = rings, storage
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called, in this order, when the node goes by a newer ring, after all that is here."""
@@ -88,17 +87,18 @@ class RingService:
         self.gossip = gossip = GossipRounds(ports, view, rings, filling, storage.emptied, own, software)
         self.plan_filling = PlanFilling(ports, fence, view, peers, rings, storage, filling, self._on_filled)
         self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
-        self._plan_driver = driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling)
+        driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling, storage.emptied)
+        self._plan_driver = driver
         self.candidates = Candidates(ports, view, peers, rings)
         self._survey = TraceSurvey(ports, view, peers, storage, filling, gossip.facts_of)
         self._emptied = EmptiedCheck(ports, view, peers, rings, storage, filling)
         self.reconfiguration = Reconfiguration(
             ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
         )
-        self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints)
+        self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints, self._survey)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
-        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage)
+        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage, self._survey)
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)

@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.core.buckets import DEFAULTS
 from quorate.core.keyspace import storage_key
 from quorate.core.membership.gossip import MemberFacts
-from quorate.core.messages import TracesAsk, TracesReply
-from quorate.core.ring.partial_transactions import Survey, exposure
+from quorate.core.messages import StatusRequest, TracesAsk, TracesReply
+from quorate.core.ring.partial_transactions import LostDisks, Survey
 from quorate.core.store import Remedy
-from quorate.core.transaction_traces import TRACES_LEVEL
+from quorate.core.transaction_traces import TRACES_LEVEL, UNKNOWN_TRACES, UNTRACED_LEVEL
 from quorate.node.healing.filling import Filling
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.peers import Peers
@@ -22,6 +23,28 @@ from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
 TIMEOUT_MS: Final = 1_200
+
+Replies = dict[int, TracesReply]
+
+
+def ask_for_traces(view: ClusterView, peers: Peers, members: list[int], done: Callable[[Replies], None]) -> None:
+    """Below the level of traces, the members' status reports have all that is known."""
+
+    def on_reports(answers: Answers) -> None:
+        done({member: _reply_in(answer.report) for member, answer in answers.items()})
+
+    if view.level >= TRACES_LEVEL:
+        ask(peers, members, TracesAsk, TIMEOUT_MS, done)
+    else:
+        ask(peers, members, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS, on_reports)
+
+
+def _reply_in(encoded: bytes) -> TracesReply:
+    """Quorate 0.2 does not report that it was emptied."""
+    report = msgspec.json.decode(encoded)
+    emptied = report.get("emptied_by_ring_version", 0)
+    unfilled = bool(emptied or report.get("partitions_being_filled"))
+    return TracesReply(0, replace(UNKNOWN_TRACES, emptied=emptied), unfilled)
 
 
 class TraceSurvey:
@@ -47,35 +70,40 @@ class TraceSurvey:
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
         """Ask all members but those `lost`, unless their answers cannot matter."""
         view = self._view
-        if remedy.accept_partial_transactions or view.level < TRACES_LEVEL or not view.has_registers:
+        if remedy.accept_partial_transactions or view.level < UNTRACED_LEVEL or not view.has_registers:
             done(Survey())
             return
         if not lost:
-            self._ask_for_lost_disks(done)
+            self.lost_disks(lambda found: done(Survey(lost_disks=found.notice(view.metadata) if found.emptied else "")))
             return
         asked = [number for number in view.other_numbers if number not in lost and number not in view.ring.stopped]
 
-        def on_answers(answers: Answers) -> None:
-            replies: dict[int, TracesReply] = {**answers, self._ports.number: self._reply(0)}
+        def on_answers(answers: Replies) -> None:
+            replies = {**answers, self._ports.number: self._reply(0)}
             unfilled = [number for number, reply in replies.items() if reply.unfilled]
             silent = [number for number in asked if number not in replies]
             done(Survey([reply.traces for reply in replies.values()], unfilled, silent))
 
-        ask(self._peers, asked, TracesAsk, TIMEOUT_MS, on_answers)
+        ask_for_traces(view, self._peers, asked, on_answers)
 
-    def _ask_for_lost_disks(self, done: Callable[[Survey], None]) -> None:
+    def lost_disks(self, done: Callable[[LostDisks], None]) -> None:
         """Ask only the members that lack writes, so that a healthy cluster needs no message."""
-        usable = filter(self._peers.usable, self._view.other_numbers)
+        view = self._view
+        if view.level < UNTRACED_LEVEL or not view.has_registers:
+            done(LostDisks())
+            return
+        others = [number for number in view.other_numbers if number not in view.ring.stopped]
+        usable = [number for number in others if self._peers.usable(number)]
         asked = [number for number in usable if (facts := self._facts_of(number)) and facts.lacks_writes]
 
-        def on_answers(answers: Answers) -> None:
+        def on_answers(answers: Replies) -> None:
             notes = {number: reply.traces for number, reply in {**answers, self._ports.number: self._reply(0)}.items()}
             emptied = {number: traces.emptied for number, traces in notes.items() if traces.emptied}
-            found = exposure(self._view.metadata, emptied, max(emptied.values(), default=0), list(notes.values()))
-            done(Survey(lost_disks=found.notice(self._peers.names(sorted(emptied)))))
+            silent = [number for number in others if number not in usable]
+            done(LostDisks(emptied, max(emptied.values(), default=0), list(notes.values()), silent))
 
         if asked:
-            ask(self._peers, asked, TracesAsk, TIMEOUT_MS, on_answers)
+            ask_for_traces(view, self._peers, asked, on_answers)
         else:
             on_answers({})
 

@@ -13,7 +13,9 @@ import msgspec
 from quorate.core.keyspace import bucket_generation_of, bucket_name, split_storage_key
 from quorate.core.ports import Engine, Space
 from quorate.core.ranges import COUNT_MAX
-from quorate.core.transaction_traces import TRACES_LEVEL
+from quorate.core.ring.partial_transactions import moves_any
+from quorate.core.ring.transition import Stage
+from quorate.core.transaction_traces import UNTRACED_LEVEL
 from quorate.node.storage.documents import opened, sealed
 from quorate.node.view import ClusterView
 
@@ -34,6 +36,8 @@ class EmptiedNote:
         """The names of the buckets that the note covers; None: all."""
         self.notice = ""
         """For the operator, if transactions could be half-applied."""
+        self.affects_live_keys = False
+        """False if the notice is only about keys that are kept for a rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
         """Is the filling that precedes voting still to begin (`node.registers.votes`)?"""
         self._stored = 0
@@ -53,10 +57,19 @@ class EmptiedNote:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
+    def bars_plan(self) -> bool:
+        """Would the next stage of the plan under way let other replicas serve registers that this note covers?"""
+        view, metadata = self._view, self._view.metadata
+        plan = view.ring.transition
+        if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
+            return False
+        before, table = metadata.former or metadata.buckets, metadata.bucket_generations
+        return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
+
     def write(self, version: int) -> None:
-        """0 drops the note. Below its feature level, the note stays in memory. Raises `StorageError`."""
+        """0 drops the note. Quorate 0.2 ignores it, and at level 1 it stays in memory. Raises `StorageError`."""
         self.version = version or self.version
-        if version != self._stored and (not version or self._view.level >= TRACES_LEVEL):
+        if version != self._stored and (not version or self._view.level >= UNTRACED_LEVEL):
             document = sealed(msgspec.msgpack.encode(version)) if version else None
             self._engine.write([(Space.META, EMPTIED_KEY, document)])
             self._stored = version

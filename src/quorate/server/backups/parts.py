@@ -30,6 +30,7 @@ from quorate.core.limits import MIB
 from quorate.core.ports import Space
 from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.transaction_traces import UNKNOWN_TRACES, UNTRACED_LEVEL, Traces
 from quorate.core.users import User, Users
 from quorate.server.directory.json_files import read_as, reason
 
@@ -77,6 +78,8 @@ class Part(msgspec.Struct, frozen=True):
     """The cluster's, after the copy was made. It is the file's format, so older programs refuse the part."""
     users: dict[str, User] | None = None
     """With the hashes of their passwords. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
+    traces: str = ""
+    """The node's notes (`Traces`): msgpack in hexadecimal digits. Empty in backups of Quorate 0.2 and before."""
 
     @property
     def size_bytes(self) -> int:
@@ -85,6 +88,15 @@ class Part(msgspec.Struct, frozen=True):
     def cluster(self) -> ClusterMetadata:
         """See `decode_metadata`."""
         return decode_metadata(self.metadata)
+
+    def noted_traces(self) -> Traces:
+        """Only these notes know of transactions that have left no traces. Raises `CallerError`."""
+        if self.cluster().level <= UNTRACED_LEVEL <= self.feature_level:
+            return UNKNOWN_TRACES
+        try:
+            return msgspec.msgpack.decode(bytes.fromhex(self.traces), type=Traces) if self.traces else Traces()
+        except ValueError:
+            return UNKNOWN_TRACES
 
 
 class Backup(msgspec.Struct):
@@ -104,6 +116,8 @@ class Backup(msgspec.Struct):
     buckets: set[bytes] = set()
     traces: dict[bytes, int] = {}
     """Of the `conflicts=none` buckets that have any (`core.transaction_traces`)."""
+    untraced: set[bytes] = set()
+    """Those of them that may have had transactions at the level before traces. A restore gives their keys a trace."""
 
     @property
     def readable(self) -> dict[str, Part]:

@@ -38,8 +38,9 @@ class _Written:
         self.backup_id = backup_id
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
-        lacks_transactions = bool(node.storage.emptied.notice)
+        lacks_transactions = node.storage.emptied.affects_live_keys
         self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.filling.partitions)
+        self.traces = node.storage.registers.traced.traces()
         self.receives_hints = bool(node.filling.owing)
         self.paused = node.backup_pause.holds
         """Transactions were to pause until the store is copied."""
@@ -192,6 +193,7 @@ class BackupService:
                 files=files,
                 feature_level=node.view.metadata.level,
                 users=written.users,
+                traces=msgspec.msgpack.encode(written.traces).hex(),
             )
 
         return describe

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -16,10 +17,20 @@ from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record import decode_record
 from quorate.core.registers import trace_in
+from quorate.core.transaction_traces import ANY
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 
 BUCKETS_LISTED_MAX: Final = 1_000
+
+
+def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
+    """Bucket → `ANY` if its records may lack traces, else 0. A raise of the level notes such buckets with `ANY`."""
+    notes = [part.noted_traces() for part in backup.readable.values()]
+    generations = backup.newest.cluster().bucket_generations
+    all_before = max(one.all_before for one in notes)
+    noted = {bucket for one in notes for bucket, trace in one.buckets.items() if trace == ANY}
+    return lambda name: ANY if generations.entry(name).live < all_before or generations.live(name) in noted else 0
 
 
 def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:
@@ -32,6 +43,7 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
     if not backup.readable:
         return
     reached, table = -1, backup.newest.cluster().read_table()
+    trace_of = lru_cache(BUCKETS_LISTED_MAX)(_noted_trace(backup))
     with closing(BackupReader(backup)) as reader:
         for key, body in reader.records():
             partition, bucket, _ = split_storage_key(key)
@@ -42,11 +54,13 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
             backup.records += 1
             if len(backup.buckets) < BUCKETS_LISTED_MAX:
                 backup.buckets.add(bucket)
-            if trace_in(body) & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
-                backup.traces[bucket] = backup.traces.get(bucket, 0) | trace_in(body)
+            trace = trace_in(body) | trace_of(bucket)
+            if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
+                backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
             if partition != reached:
                 reached = partition
                 on_partition(partition)
+    backup.untraced = set(filter(trace_of, backup.traces))
     backup.gaps = reader.gaps
     for node, gaps in reader.gaps.items():
         if gaps:
