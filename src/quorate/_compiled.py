@@ -46,7 +46,7 @@ CONSTANTS: Final = (
     "quorate/core/feature_level.py",
     "quorate/core/membership/silence.py",
     "quorate/core/messages.py",
-    "quorate/core/pages/page_set.py",
+    "quorate/core/pages/merge.py",
     "quorate/core/ranges.py",
     "quorate/core/record_types.py",
     "quorate/core/ring/regions.py",

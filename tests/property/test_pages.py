@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import random
 from itertools import count
 
+import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -23,7 +26,7 @@ from quorate.core.pages.long_edits import LongEdit
 from quorate.core.pages.long_writes import adapts, rehearsing
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.pages.merge import Merge, merging, synced
-from quorate.core.pages.page_set import PageSet, Row
+from quorate.core.pages.page_set import LEAF, PageSet, Row
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import Selection, selected, selecting
 from quorate.core.record import Cell, Record, decode_record, encode_record
@@ -57,6 +60,37 @@ def test_a_tree_depends_only_on_its_rows(edits: list[dict[bytes, bytes | None]],
         if times := [one[3] for key, one in model.items() if key not in batch]:
             assert tree.times_without(pages, root, batch) == [min(times), max(times)]
         assert list(tree.differences(pages, old_root, root)) == [(old, new) for old, new in pairs if old != new]
+
+
+def pages_below(pages: PageSet, page: bytes) -> set[bytes]:
+    children = [] if page[0] == LEAF else [one[1] for one in pages.get(page)]
+    return {page}.union(*[pages_below(pages, child) for child in children])
+
+
+@pytest.mark.parametrize("fanout", [2, 6, 16])
+@pytest.mark.parametrize("times", [1, 3, 1_000])
+def test_single_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, times: int):
+    rng, stored, root, model = random.Random(fanout), PageSet(), tree.EMPTY, dict[bytes, Row]()
+    for step in range(400):
+        # The ends of a tree are special, and queues use them.
+        key = rng.choice([b"%03d" % rng.randrange(step + 1), b"%03d" % step, max(model, default=b"0")])
+        time = rng.randrange(times)
+        new = None if model and rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
+        model = {key: one for key, one in {**model, key: new}.items() if one is not None}
+        pages = PageSet(b"", stored.find, lambda page: stored.made[page][1])
+        root = tree.edited(pages, root, {key: new}, fanout)
+        assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
+        stored.made.update({page: pages.made[page] for page in pages.made_below([root])})
+        assert not root or pages_below(stored, root) <= set(stored.made)
+
+
+def test_a_value_that_looks_like_another_row_stays_as_it_is():
+    rows = {key: row(key, b"v") for key in (b"%02d" % number for number in range(20))}
+    rows[b"01"] = row(b"01", msgspec.msgpack.encode(rows[b"02"]))
+    pages, edit = PageSet(), {b"02": row(b"02", b"w")}
+    root = tree.edited(pages, tree.EMPTY, rows, 1_024)
+    assert root[0] == LEAF
+    assert tree.edited(pages, root, edit, 1_024) == tree.edited(PageSet(), tree.EMPTY, rows | edit, 1_024)
 
 
 def changes_of(kind: bytes, action: str, members: list[int], amount: int) -> tuple[Change, ...]:

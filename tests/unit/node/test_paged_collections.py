@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from quorate.core.buckets import BucketProperties, Conflicts
-from quorate.core.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
+from quorate.core.limits import PAGE_CACHE_BYTES, PAGES_KEPT_MS, PAGES_STAGED_MS
 from quorate.core.messages import PagesAsk
 from quorate.core.pages.layout import is_paged
 from quorate.core.pages.page_set import ID_BYTES, LEAF, PAGES
@@ -128,6 +128,38 @@ def test_a_change_sends_and_stores_a_few_pages(conflicts: Conflicts):
     assert sum(len(msgspec.msgpack.encode(message)) for _, _, message in cluster.sent) < 40_000
     assert not any(isinstance(message, PagesAsk) for _, _, message in cluster.sent)
     assert 0 < len(pages_of(cluster, 2)) - before < 8
+
+
+@both_kinds
+def test_changes_of_one_member_read_no_page_from_disk_and_leave_the_others_in_the_cache(conflicts: Conflicts):
+    cluster, read = cluster_of(conflicts, fanout=32), list[bytes]()
+    redis = client(cluster, cluster.preference_list(b"k")[0][0])
+    redis.call("HSET", "b:k", *fields(range(1_000)))
+    redis.call("HSET", "b:k", "f00500", "v" * 200_000)
+
+    class Watched(dict):
+        def get(self, key):
+            read.append(key[1])
+            return super().get(key)
+
+    for engine in cluster.engines.values():
+        engine._data = Watched(engine.data)
+    for number in range(PAGE_CACHE_BYTES // 200_000 + 5):
+        assert redis.call("HSET", "b:k", "f00500", f"{number:0200000}") == 0
+    assert redis.call("HSET", "b:k", "f00001", "new") == 0
+    assert not [key for key in read if key.startswith(PAGES)]
+
+
+def test_a_record_is_refused_when_its_root_has_been_removed():
+    cluster = cluster_of("siblings")
+    client(cluster, 1).call("HSET", "b:k", *fields(range(50)))
+    cluster.world.run(50)
+    body = cluster.bodies(b"k")[0]
+    for node in cluster.nodes.values():
+        store, key = node.storage.pages, node.pages(b"b", b"k").key
+        assert store.lacking(key, body) is None
+        store.remove(key, decode_record(body).cells[-1].value.root)
+        assert store.lacking(key, body) is not None
 
 
 def test_random_members_are_chosen_through_a_node_without_the_pages():

@@ -80,7 +80,10 @@ class Excerpt:
         self._rules = rules
         self._cells = records[0].cells
         self._mark_trees = mark_trees.trees_in(self._cells)
-        self._staying_marks, self._floor = mark_trees.without_old(self._mark_trees, now_ms, rules.in_touch_ms(now_ms))
+        self._staying_marks: Cells = ()
+        self._floor: list[Mark] = []
+        if held := self._mark_trees:
+            self._staying_marks, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.cells, self._fanout) for record in records]
         self._trees = parts[0][1]
@@ -155,8 +158,8 @@ class Excerpt:
 
     def _sums_to_mark(self, top: Cell, changes: list[Change], actor: Actor) -> Named:
         """A reset or a new lifetime leaves a mark for each sum of another actor (`core.sums`)."""
-        count = foreign_sums(top, actor)
-        if not count or not any(map(_marks_all_sums, changes)) or self._is_kept_as_marks(top):
+        count = foreign_sums(top, actor) if any(map(_marks_all_sums, changes)) else 0
+        if not count or self._is_kept_as_marks(top):
             return {}
         require_room_for_marks(count)
         found = selected(self._pages, top, of_foreign_sums(top, actor))
@@ -234,7 +237,7 @@ class Excerpt:
         """The cells that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
         others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
         marks, dot = mark_cells(excerpt.cells), (event.actor, event.counter)
-        if self._rules.level < 3 or len(marks) <= mark_trees.marks_max(self._fanout):
+        if self._rules.level < 3 or not marks or len(marks) <= mark_trees.marks_max(self._fanout):
             return others, trees
         new: dict[bytes, dict[Cell, Mark]] = {}
         for cell in marks:

@@ -6,13 +6,14 @@ So the id is also its checksum, and a copy from any node or cache is as good as 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.core.errors import StorageError
+from quorate.core.pages.missing import PagesMissing as PagesMissing  # noqa: PLC0414 - part of its interface
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record_types import Cell
 
@@ -30,13 +31,19 @@ ID_BYTES: Final = 16
 LEAF: Final = 255
 """The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
 
+_BYTES: Final = [bytes([number]) for number in range(256)]
+_FEW_PAGES: Final = 32
+"""To look for so many in a parent costs less than to go through its rows."""
+_FEW_ROWS: Final = 8
+"""To encode so many costs less than to splice one in."""
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
 
 
 def id_of(encoded: bytes) -> bytes:
     """The id of any bytes. Those of a page begin with an array header and the level, which is below 128."""
-    return bytes([LEAF - (encoded[1] if len(encoded) > 1 else 0)]) + xxh3_128_digest(encoded)[: ID_BYTES - 1]
+    return _BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
 
 
 def is_page(encoded: bytes) -> bool:
@@ -61,16 +68,28 @@ def children_in(encoded: bytes) -> list[bytes]:
     return children
 
 
-class PagesMissing(StorageError):
-    """An operation needs pages that are not here. It can be repeated when they have been fetched."""
+def spliced(encoded: bytes, rows: Rows, place: int, new: Rows) -> bytes | None:
+    """The encoded page of `rows`, with `new` in place of the row at `place`. None: that is not found.
 
-    def __init__(self, pages: PageSet, ids: Sequence[bytes]) -> None:
-        super().__init__("this node lacks a part of the collection")
-        self.pages = pages
-        self.ids = ids
+    Encoding all rows again would take several times as long, because they lie scattered in memory.
+    """
+    old = _encode(rows[place])
+    at = encoded.find(old)
+    if at < 0 or encoded.find(old, at + 1) >= 0:  # A key or a value may look like a row.
+        return None
+    head = _array_header(len(rows))
+    parts = [encoded[:2], _array_header(len(rows) - 1 + len(new)), encoded[2 + len(head) : at]]
+    return b"".join([*parts, *[_encode(row) for row in new], encoded[at + len(old) :]])
 
 
-def _nothing(page: bytes) -> Rows | None:
+def _array_header(count: int) -> bytes:
+    """As in MessagePack."""
+    if count < 16:
+        return _BYTES[0x90 + count]
+    return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")
+
+
+def _nothing(page: bytes) -> None:
     return None
 
 
@@ -78,6 +97,7 @@ class PageSet:
     """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
 
     __slots__ = (
+        "_cached",
         "_load",
         "backlog",
         "fetched",
@@ -87,18 +107,28 @@ class PageSet:
         "misses",
         "rehearsal",
         "rehearses",
+        "replaced",
         "roots",
         "selections",
         "shown",
         "sources",
     )
 
-    def __init__(self, key: bytes = b"", load: Callable[[bytes], Rows | None] = _nothing) -> None:
+    def __init__(
+        self,
+        key: bytes = b"",
+        load: Callable[[bytes], Rows | None] = _nothing,
+        cached: Callable[[bytes], bytes | None] = _nothing,
+    ) -> None:
+        """`cached` gives an encoded page if that costs nothing."""
         self.key = key
         """The storage key."""
         self._load = load
+        self._cached = cached
         self.made: dict[bytes, tuple[Rows, bytes]] = {}
         """Id → the page, decoded and encoded."""
+        self.replaced: list[bytes] = []
+        """Other pages, of which a changed copy was made. They will probably not be read again."""
         self.sources: dict[bytes, None] = {}
         """The roots of the stored trees that they were made from."""
         self.shown: list[bytes] = []
@@ -140,29 +170,48 @@ class PageSet:
         """Make a page. Returns the row that names it in its parent."""
         return row_of(self.make(level, rows), rows)
 
-    def make(self, level: int, rows: Rows) -> bytes:
-        """The same. Returns its id."""
-        encoded = _encode((level, rows))
+    def make(self, level: int, rows: Rows, encoded: bytes | None = None) -> bytes:
+        """The same. Returns its id. `encoded`: the page, if the caller has that."""
+        encoded = encoded or _encode((level, rows))
         page = id_of(encoded)
         self.made[page] = (rows, encoded)
         return page
 
+    def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
+        """Make a copy of the `page` of `rows`, with `new` in place of one row. Returns its id and its rows."""
+        made = self.made.get(page)
+        if made is None:
+            self.replaced.append(page)
+        before = self._cached(page) if made is None else made[1]
+        encoded = None if before is None or len(rows) <= _FEW_ROWS else spliced(before, rows, place, new)
+        after = rows.copy()
+        after[place : place + 1] = new
+        return self.make(LEAF - page[0], after, encoded), after
+
     def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
         """The ids of the pages that were made and belong to these trees, children before their parents."""
-        made = self.made
-        found = dict.fromkeys([root for root in roots if root in made])
-        waiting = list(found)
+        found: set[bytes] = set()
+        waiting = [root for root in roots if root in self.made]
         while waiting:
             page = waiting.pop()
-            if page[0] != LEAF:
-                children = [row[1] for row in made[page][0] if row[1] in made and row[1] not in found]
-                found.update(dict.fromkeys(children))
-                waiting += children
+            if page not in found:
+                found.add(page)
+                if page[0] != LEAF:
+                    waiting += self._made_children(page)
         return sorted(found, reverse=True)
+
+    def _made_children(self, parent: bytes) -> list[bytes]:
+        made, rows = self.made, self.made[parent][0]
+        if len(made) > _FEW_PAGES:
+            return [row[1] for row in rows if row[1] in made]
+        level, last = parent[0] + 1, len(rows) - 1
+        below = [page for page in made if page[0] == level]
+        return [page for page in below if rows[bisect_left(rows, (made[page][0][-1][0],), 0, last)][1] == page]
 
     def retain(self, roots: Iterable[bytes]) -> None:
         """Forget the pages that were made and belong to none of these trees."""
         self.made = {page: self.made[page] for page in self.made_below(roots)}
+        self.replaced = []
 
 
 def page_key(key: bytes, page: bytes = b"") -> bytes:

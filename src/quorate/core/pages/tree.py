@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
+from operator import itemgetter
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -23,6 +24,8 @@ _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it has about this size at most. Part of the format."""
 _FEW_EDITS: Final = 2
 """As many as a new score makes in the order by score."""
+_oldest: Final = itemgetter(3)
+_newest: Final = itemgetter(4)
 
 Edits = Mapping[bytes, Row | None]
 """Key → its new row, or None to remove it."""
@@ -51,7 +54,11 @@ def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
 def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, Row]:
     """The rows of those keys that exist. It goes level by level, so that missing pages are reported together."""
     found: dict[bytes, Row] = {}
-    wanted = {root: list(keys)} if root else {}
+    listed = list(keys)
+    if len(listed) == 1:
+        only = find(pages, root, listed[0])
+        return found if only is None else {listed[0]: only}
+    wanted = {root: listed} if root else {}
     while wanted:
         below: dict[bytes, list[bytes]] = {}
         for page, rows in zip(wanted, pages.get_all(list(wanted)), strict=True):
@@ -221,39 +228,56 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
 
 
 def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
-    """A shortcut for the most common edit, after which every page keeps its bounds. None: it is another."""
-    path: list[tuple[Rows, int]] = []
-    page, wanted = root, (key,)
+    """A shortcut for the most common edit, which neither splits nor joins pages. None: it is another."""
+    path: list[tuple[bytes, Rows, int]] = []
+    page, wanted, is_last = root, (key,), True
     while True:
         rows = pages.get(page)
         at = bisect_left(rows, wanted, 0, len(rows) - 1)
+        is_last = is_last and at == len(rows) - 1
         if page[0] == LEAF:
             break
-        path.append((rows, at))
+        path.append((page, rows, at))
         page = rows[at][1]
-    old = rows[at] if rows[at][0] == key else None
+    near = rows[at]
+    old = near if near[0] == key else None
     if old == row:
         return root
-    if old is not None and row is not None:
-        if ends_page(0, row, fanout) != ends_page(0, old, fanout):
-            return None
-    elif key >= rows[-1][0] or (row is not None and ends_page(0, row, fanout)):
+    # The last row of a tree ends its pages, whatever its hash.
+    new: Rows = []
+    if row is None:
+        fits = at < len(rows) - 1 or (is_last and at > 0)
+    elif old is not None:
+        new, fits = [row], ends_page(0, row, fanout) == ends_page(0, old, fanout)
+    else:
+        new = [row, near] if key < near[0] else [near, row]
+        fits = not ends_page(0, new[0], fanout)
+    if not fits:
         return None
-    rows = rows.copy()
-    rows[at : at + (old is not None)] = () if row is None else (row,)
-    for level, (above, at) in enumerate(reversed(path)):
-        old, row = above[at], _row_after(above[at], pages.make(level, rows), rows, old, row)
-        rows = above.copy()
-        rows[at] = row
-    return pages.make(len(path), rows)
+    page, rows = pages.make_changed(page, rows, at, new)
+    while path:
+        parent, above, at = path.pop()
+        before = above[at]
+        after = _row_after(before, page, rows, old, row)
+        page, rows = pages.make_changed(parent, above, at, [after])
+        old = before
+        row = after
+    return page
 
 
 def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
     """`row_of` a page in which `new` has replaced `old`. It rarely has to look at the other rows."""
-    key, _, count, oldest, newest = before
-    if new is None or (old is not None and (old[3] == oldest < new[3] or old[4] == newest > new[4])):
-        return row_of(page, rows)
-    return key, page, count + new[2] - (0 if old is None else old[2]), min(oldest, new[3]), max(newest, new[4])
+    _, _, count, oldest, newest = before
+    if old is not None:
+        count -= old[2]
+        others_are_alike = oldest == newest and len(rows) > 1
+        if not others_are_alike and old[3] == oldest and (new is None or new[3] > oldest):
+            oldest = min(map(_oldest, rows))
+        if not others_are_alike and old[4] == newest and (new is None or new[4] < newest):
+            newest = max(map(_newest, rows))
+    if new is None:
+        return rows[-1][0], page, count, oldest, newest
+    return rows[-1][0], page, count + new[2], min(oldest, new[3]), max(newest, new[4])
 
 
 def _put(rows: Rows, key: bytes, row: Row | None) -> None:

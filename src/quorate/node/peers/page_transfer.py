@@ -26,7 +26,8 @@ from quorate.core.limits import (
 )
 from quorate.core.messages import Message, PagesAsk, PagesOffer, PagesPush, PagesReply, Status, WriteReply
 from quorate.core.pages.members import TOO_MUCH
-from quorate.core.pages.page_set import LEAF, PageSet, PagesMissing, children_in, id_of, rows_in
+from quorate.core.pages.missing import LongMerge, PagesMissing
+from quorate.core.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record_types import Record
 from quorate.core.store import Failure
@@ -34,7 +35,7 @@ from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import answer, pause, run
 from quorate.node.ports import Ports
-from quorate.node.storage.pages import LongMerge, PageStore
+from quorate.node.storage.pages import PageStore
 from quorate.node.storage.selections import Selector
 from quorate.node.view import ClusterView
 

@@ -30,7 +30,8 @@ from quorate.core.limits import (
 from quorate.core.messages import Message, PagesPush
 from quorate.core.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.core.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
-from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, Selections, children_in, id_of, page_key, rows_in
+from quorate.core.pages.missing import LongMerge, PagesMissing
+from quorate.core.pages.page_set import PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
 from quorate.core.pages.selections import LongSelection
 from quorate.core.ports import Clock
 from quorate.core.record import Record, decode_record
@@ -54,14 +55,6 @@ _SELECTED: Final = -4
 """The same for selections."""
 CONTESTED: Final = -5
 """This holder and those below it: passes for the replies to contested puts."""
-
-
-class LongMerge(PagesMissing):
-    """A peer's `record` differs much from this node's. The merge can be done when it has been prepared in steps."""
-
-    def __init__(self, pages: PageSet, record: Record) -> None:
-        super().__init__(pages, roots_of(record.cells))
-        self.record = record
 
 
 class Guard:
@@ -94,6 +87,9 @@ class PageStore:
         self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
         """Id → a page of any key, encoded and perhaps decoded. It need not be stored here."""
         self._cached_bytes = 0
+        self._find_cached: Callable[[bytes], bytes | None] = self.cached
+        self._last_roots: dict[bytes, list[bytes]] = {}
+        """Storage key → the roots of its last record, while they are stored. The next write builds on them."""
         self._young_rows = 0
         self.on_rows_cached: Callable[[], None] = _ignore
         """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
@@ -122,7 +118,7 @@ class PageStore:
         """Storage key → its last long selections."""
 
     def of(self, key: bytes) -> PageSet:
-        return PageSet(key, partial(self._rows, key))
+        return PageSet(key, partial(self._rows, key), self._find_cached)
 
     def encoded(self, key: bytes, page: bytes) -> bytes | None:
         """The stored page, checked."""
@@ -162,7 +158,13 @@ class PageStore:
         return rows
 
     def cached(self, page: bytes) -> bytes | None:
-        return self._cache[page][0] if page in self._cache else None
+        found = self._cache.get(page)
+        return None if found is None else found[0]
+
+    def _forget(self, page: bytes) -> None:
+        found = self._cache.pop(page, None)
+        if found is not None:
+            self._cached_bytes -= len(found[0]) + _CACHED_PAGE_BYTES
 
     def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
         if len(encoded) > PAGE_CACHE_BYTES >> 3:
@@ -180,20 +182,46 @@ class PageStore:
     def keeps(self, key: bytes, root: bytes) -> bool:
         """True if this tree is stored. Then it stays for `PAGES_KEPT_MS` at least."""
         if self._commits.get(page_key(key, root)) is None:
+            self._note_absent(key, root)
             return False
+        self._guard(key, root)
+        return True
+
+    def _guard(self, key: bytes, root: bytes) -> None:
         guard = self.guards.get(key)
         if guard is not None and root not in guard.added:
             guard.roots[root] = None
-        return True
+
+    def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
+        """`keeps` these trees, and returns those that are not stored. For most writes, it needs no read."""
+        missing, known = [], self._last_roots.get(key)
+        for root in roots:
+            if known is not None and root in known:
+                self._guard(key, root)
+            elif not self.keeps(key, root):
+                missing.append(root)
+        return missing
+
+    def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
+        self._last_roots[key] = roots[-2:]  # Those of members come last.
+        if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
+            self._last_roots.clear()
+
+    def _note_absent(self, key: bytes, page: bytes) -> None:
+        if page in self._last_roots.get(key, ()):
+            del self._last_roots[key]
 
     def _require(self, key: bytes, roots: Iterable[bytes]) -> None:
-        missing = [root for root in roots if not self.keeps(key, root)]
+        missing = self._missing(key, roots)
         if missing:
             raise PagesMissing(self.of(key), missing)
 
     def require(self, key: bytes, record: Record) -> None:
         """Raise `PagesMissing` unless `record` can be stored."""
-        self._require(key, roots_of(record.cells))
+        roots = roots_of(record.cells)
+        self._require(key, roots)
+        if roots:
+            self._note_stored(key, roots)
 
     def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
         """What `require` or `require_short_merge` would raise for an encoded record."""
@@ -213,7 +241,7 @@ class PageStore:
         """Raise `LongMerge` if a merge of `record` with this node's would hold up the node."""
         own = self.own_record(key)
         if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
-            raise LongMerge(self.of(key), record)
+            raise LongMerge(self.of(key), roots_of(record.cells), record)
 
     def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
         if not is_paged(own) and not is_paged(record):
@@ -341,10 +369,12 @@ class PageStore:
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
         """Queue the pages that were made for `record`. Returns them for the nodes that are sent the record next."""
-        key, roots = pages.key, [*roots_of(record.cells), *pages.shown]
+        key, own = pages.key, roots_of(record.cells)
+        roots = own + pages.shown
         if not roots:
             return None
         sources, made = self._put_made(pages, roots)
+        self._note_stored(key, own)
         fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
         return PagesPush(key, sources, made) if made and fits else None
 
@@ -353,6 +383,8 @@ class PageStore:
         key = pages.key
         sources = list(dict.fromkeys([*pages.sources, *[root for root in roots if root not in pages.made]]))
         self._require(key, sources)
+        while pages.replaced:  # Otherwise old versions would push the pages in use out of the cache.
+            self._forget(pages.replaced.pop())
         made = []
         for page in pages.made_below(roots):
             rows, encoded = pages.made[page]
@@ -363,7 +395,7 @@ class PageStore:
 
     def take(self, push: PagesPush) -> None:
         """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
-        is_complete = all(self.keeps(push.key, root) for root in push.sources)
+        is_complete = not self._missing(push.key, push.sources)
         for encoded in push.pages:
             if is_complete:
                 self.put(push.key, id_of(encoded), encoded)
@@ -372,7 +404,7 @@ class PageStore:
 
     def put(self, key: bytes, page: bytes, encoded: bytes) -> None:
         """The caller has made sure that its children are stored, and that they stay."""
-        self._commits.put(page_key(key, page), encoded, False, _ignore, None)
+        self._commits.queue(page_key(key, page), encoded)
         guard = self.guards.get(key)
         if guard is not None:
             guard.added.add(page)
@@ -385,6 +417,7 @@ class PageStore:
         self.on_written()
 
     def remove(self, key: bytes, page: bytes) -> None:
+        self._note_absent(key, page)
         self._commits.put(page_key(key, page), None, False, _ignore, None)
 
     def synced(self, key: bytes, left: Record, right: Record) -> Record:
