@@ -6,6 +6,7 @@ Each increment adds its own power of 4, so a total shows how often each one is i
 from __future__ import annotations
 
 import random
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import permutations
 
@@ -21,7 +22,7 @@ from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.record import TOMBSTONE, VALUE, Cell, Context, Record, Sibling, check, decode_record, encode_record
 from quorate.core.store import GetResult, got
-from quorate.core.sums import DELIVERY_MS, MARKS_KEPT_MS, OLD_MARKS_MAX, mark_cells, with_marks
+from quorate.core.sums import CATCH_UP_MS, DELIVERY_MS, MARKS_KEPT_MS, OLD_MARKS_MAX, REPAIR_MS, mark_cells, with_marks
 from quorate.core.tombstone_collection import collected
 
 SEEDS = range(8)
@@ -333,6 +334,28 @@ def test_too_many_counters_are_removed_exactly_in_batches() -> None:
     here.write(now_ms, *[Change(REMOVE, field) for field in fields[half:]])
     there.write(now_ms, *[Change(ADD, field, 1) for field in fields[half:]])
     assert totals(got(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys([fields[0], *fields[half:]], 1)
+
+
+@pytest.mark.parametrize("away_ms", [2 * DELIVERY_MS, REPAIR_MS])
+def test_marks_make_no_room_until_a_returned_replica_has_caught_up(away_ms: int) -> None:
+    there, here, fields = with_too_many_counters()
+    first, second = [[Change(REMOVE, field) for field in half] for half in (fields[::2], fields[1::2])]
+    here.write(1_001, *first)
+    there.write(1_002, *[Change(ADD, field, 1) for field in fields[::2]])
+    here.rules.contact_changed_ms = back_ms = 1_002 + away_ms
+    with suppress(CallerError):
+        here.write(back_ms + 1, *second)
+    here.record = sync(here.record, there.record)
+    assert {totals(here.read(back_ms + 2))[field] for field in fields[::2]} == {1}
+
+
+def test_marks_make_room_when_a_returned_replica_has_caught_up() -> None:
+    _, here, fields = with_too_many_counters()
+    here.write(1_001, *[Change(REMOVE, field) for field in fields[::2]])
+    here.rules.contact_changed_ms = 2_000
+    with pytest.raises(CallerError):
+        here.write(1_999 + CATCH_UP_MS, Change(CLEAR, b""))
+    assert here.write(2_000 + CATCH_UP_MS, Change(CLEAR, b""))
 
 
 def test_a_lifetime_leaves_room_for_the_delete_that_follows() -> None:

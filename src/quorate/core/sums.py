@@ -14,7 +14,7 @@ Marks are cells, so they merge like all others. Their number is bounded:
 - Marks of actors that never write again would stay. So of those older than `MARKS_KEPT_MS`, a write keeps only the
   latest `OLD_MARKS_MAX`, if all replicas have been reachable for `REPAIR_MS`.
 - All marks of a key take at most `CELLS_BYTES_MAX`. To make room, a write drops those that every replica has had
-  `DELIVERY_MS` to answer. If that is not enough, it is refused.
+  `DELIVERY_MS` to answer, or `CATCH_UP_MS` if one may have been away since. If that is not enough, it is refused.
 The mark of a run that the record still holds is never dropped, because readers need it.
 
 From feature level 3, a paged collection keeps all but a few marks in trees instead (`core.pages.mark_trees`).
@@ -48,6 +48,8 @@ REPAIR_MS: Final = 86_400_000
 """The time that repair gets to deliver the runs of a replica that has returned."""
 DELIVERY_MS: Final = 60_000
 """The time in which a reset reaches the replicas that are reachable, and their concurrent increments arrive here."""
+CATCH_UP_MS: Final = 600_000
+"""The time that a replica gets after its return, before marks that it may have missed are dropped for room."""
 CONTEXT_SUMS_MAX: Final = 100
 """The context of a collection with more cells carries no totals. They would not fit into a token."""
 _MARK_BYTES: Final = 70
@@ -167,7 +169,7 @@ def marks_after(
     if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(cells) > OLD_MARKS_MAX:
         cells = _without(cells, _spare(cells, values, time - (MARKS_KEPT_MS << LOGICAL_BITS))[:-OLD_MARKS_MAX])
     if not _fit(cells):
-        cells = _with_room(kept, cells, values, 0 if in_touch_ms is None else time - (DELIVERY_MS << LOGICAL_BITS))
+        cells = _with_room(kept, cells, values, time, in_touch_ms)
         if adds_marks and len(cells) > len(before) and not _fit(cells):
             raise CallerError(_TOO_MANY_MARKS)
     return sorted(cells, key=_name)
@@ -307,12 +309,17 @@ def _is_superseded(cell: Cell, by_name: dict[bytes, Cell]) -> bool:
     return reset is not None and isinstance(reset.value, Mark) and reset.value.counter >= mark.counter
 
 
-def _with_room(by_name: dict[bytes, Cell], marks: list[Cell], values: Cells, delivered_before: int) -> list[Cell]:
+def _with_room(
+    by_name: dict[bytes, Cell], marks: list[Cell], values: Cells, time: int, in_touch_ms: int | None
+) -> list[Cell]:
     """`marks`, without those that have to go for the others to fit, as far as any can."""
     marks = [cell for cell in marks if not _is_superseded(cell, by_name)]
     excess_bytes = sum(map(_size_of, marks)) - CELLS_BYTES_MAX
     dropped: list[Cell] = []
-    for cell in _spare(marks, values, delivered_before):
+    spare = [] if in_touch_ms is None else _spare(marks, values, time - (DELIVERY_MS << LOGICAL_BITS))
+    if in_touch_ms is not None and in_touch_ms < CATCH_UP_MS:
+        spare = [cell for cell in spare if cell.time >= time - (in_touch_ms << LOGICAL_BITS)]
+    for cell in spare:
         if excess_bytes <= 0:
             break
         excess_bytes -= _size_of(cell)
