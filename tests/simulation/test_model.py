@@ -271,10 +271,18 @@ def test_a_put_outlives_a_context_that_covers_it_only_until_it_is_answered(
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_a_put_outlives_a_write_that_took_its_value_only_until_it_is_answered(conflicts: str, write: str) -> None:
-    rest = [f"1 6-7: {write}", "2 20-21: GET → '100'"]
-    assert allowed(conflicts, ["1 1-8: SET 100 → 'OK'", *rest])
-    assert not allowed(conflicts, ["1 1-5: SET 100 → 'OK'", *rest])
+def test_a_value_that_was_taken_during_its_put_does_not_return(conflicts: str, write: str) -> None:
+    raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
+    assert allowed(conflicts, raced)
+    assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_only_one_region_takes_a_value(conflicts: str) -> None:
+    taken = ["1 1-2 eu: SET a → 'OK'", "2 3-4 eu: GETDEL → 'a'"]
+    assert allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
+    assert allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])
+    assert not allowed(conflicts, [*taken, "2 3-4 us: GETDEL → 'a'"])
 
 
 def test_a_put_that_returns_beside_a_write_with_a_context_counts_each_increment_once() -> None:

@@ -119,6 +119,8 @@ FLAG_KEEPS_CELLS: Final = 32
 bucket."""
 FLAG_REGISTER: Final = 64
 """Of a `Write`: the bucket has `conflicts=none`, so the record with the greater ballot wins."""
+FLAG_MAJORITY: Final = 128
+"""Of a `FarWrite`: the answer waits for a majority of the replicas, even if w is less. From feature level 3."""
 
 Edit = tuple[Count, Count, Body]
 """Start and end of a range in the old bytes, and the bytes that replace it."""
@@ -639,7 +641,7 @@ class TurnAsk(_Request, frozen=True, tag=220):
     """Grant a turn on this key for `remaining_ms` (`core.turns`). From feature level 3."""
 
     key: StorageKey
-    kind: Annotated[int, Meta(ge=0, le=2)]
+    kind: Annotated[int, Meta(ge=0, le=3)]
     since_ms: Count
     """When the command began to wait, in Unix time."""
     until: Annotated[int, Meta(ge=0, le=2**63 - 1)]

@@ -6,18 +6,21 @@ from collections.abc import Iterable
 
 import msgspec
 
+from quorate.core.causality.dotted_version_vectors import latest_of, name_of_put
+from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import COUNTER
 from quorate.core.errors import CallerError
-from quorate.core.record_types import Actor, Cell, Context
+from quorate.core.record_types import Actor, Cell, Context, Sibling
 from quorate.core.sums import marks_for
 
 _DECODER = msgspec.msgpack.Decoder(Context)
 
 
-def of_string(context: Context) -> bytes:
-    """`context`: that of the read. Its marks hold the totals of the runs."""
+def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
+    """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
     marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
-    return msgspec.msgpack.encode(Context(context.clock, marks=marks))
+    names = latest_of(tuple(map(name_of_put, siblings)))
+    return msgspec.msgpack.encode(Context(context.clock, ended=names, marks=marks))
 
 
 def of_cells(cells: Iterable[Cell]) -> bytes:
@@ -27,6 +30,14 @@ def of_cells(cells: Iterable[Cell]) -> bytes:
     for cell in cells:
         clock[cell.actor] = max(cell.counter, clock.get(cell.actor, 0))
     return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(cells))))
+
+
+def includes(context: Context, string: Sibling) -> bool:
+    """True if the client has read `string`, or the first round of the same put (`name_of_put`)."""
+    known = context.clock.get(string.actor, 0)
+    if context.marks:  # The read showed a sum in place of the string, so it does not name the put.
+        known = end_of_block(known)
+    return known >= string.counter or string.operation in context.ended
 
 
 def decode(value: bytes) -> Context:

@@ -13,6 +13,9 @@ A grant expires, because its holder may have died. The holder may also be paused
 
 Of requests that were refused, the oldest is next. Otherwise a busy coordinator would keep the key for good.
 
+A command that takes data (a pop, GETDEL, a move) is refused without a turn, because two clients could get the same.
+With several regions it needs a second turn, in the first region (`node.serving.first_region`).
+
 Grants are kept in memory. A node that has restarted grants nothing for `HOLD_MS`.
 
 Rejected: handing all keys over when a node returns (a paused node does not know that it was away); repeating a write
@@ -24,7 +27,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.cells import EXPIRY, SORTED_SET
-from quorate.core.changes import EXCHANGE, PATCH, REMOVE, Change, keeps_lifetime
+from quorate.core.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_lifetime
 
 TURNS_LEVEL: Final = 3
 
@@ -34,12 +37,16 @@ MOVE: Final = 1
 """For a claim of RENAME or SMOVE (`node.serving.claims`)."""
 LIFETIME: Final = 2
 """For a change of a string's lifetime. It merges with all other writes, but a move would miss it."""
-_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, LIFETIME), (MOVE,))
+TAKE: Final = 3
+"""In the first of several regions, for a command of any region that takes data."""
+_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, LIFETIME), (MOVE,), (TAKE,))
 
 HOLD_MS: Final = 200
 """The shortest time for which a grant keeps others out."""
 NEXT_MS: Final = 60
 """How long a refused request keeps its place."""
+FIRST_REGION_ROUND_TRIPS: Final = 8
+"""Added to the time limit of a command that needs a `TAKE`: three of its own, and those of earlier holders."""
 KEPT_MS: Final = 60_000
 """How long a grant lasts that nothing takes over."""
 GRANTS_MAX: Final = 100_000
@@ -51,6 +58,17 @@ def takes_turn(changes: tuple[Change, ...]) -> bool:
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_lifetime(changes):
         return True
     return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
+
+
+def takes_data(changes: tuple[Change, ...]) -> bool:
+    """True for a pop or GETDEL."""
+    first = changes[0]
+    return (first.action == REMOVE and first.value == b"") or (first.action == EXCHANGE and first.value is None)
+
+
+def is_of_move(changes: tuple[Change, ...]) -> bool:
+    """True if these changes begin or complete a move at its source. The move's claim holds their turn."""
+    return changes[0].action in (CLAIM_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
 
 
 class Grant:
@@ -81,8 +99,8 @@ class TurnTable:
         self.expired_until = 0
         """No holder whose grant was taken over writes with a later HLC time."""
 
-    def grants(self, asked: Grant, hold_ms: float, now_ms: float) -> bool:
-        """Grant the turn for `hold_ms`, or note that `asked` waits."""
+    def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
+        """Grant the turn for `hold_ms`, or note that `asked` waits. A distant node needs a round trip to ask again."""
         self._forget_oldest(now_ms)
         place = (asked.key, asked.kind, asked.member)
         if place in self._refused:
@@ -98,7 +116,7 @@ class TurnTable:
                     self._take_over(one)
         else:
             self._refused[place] = asked
-        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS)
+        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
         self._all[name] = asked
         self._by_key.setdefault((asked.key, asked.kind), {})[name] = asked
         return asked.is_granted
@@ -112,11 +130,11 @@ class TurnTable:
         return grant.is_granted
 
     def _rivals(self, asked: Grant) -> list[Grant]:
-        """A coordinator puts its own writes and moves in order. It does not know of changes of lifetimes."""
+        """A coordinator puts its own writes and moves in order. It does not do that for other kinds."""
         found: list[Grant] = []
         for kind in _RIVALS[asked.kind]:
             if others := self._by_key.get((asked.key, kind)):
-                is_ordered = LIFETIME not in (kind, asked.kind)
+                is_ordered = max(kind, asked.kind) <= MOVE
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
         moves = self._by_key.get((asked.key, MOVE)) if asked.kind == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):

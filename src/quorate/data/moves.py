@@ -2,7 +2,7 @@
 
 In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes from the
 source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
-both keys (`node.serving.claims`) prevent the duplicate while the cluster is healthy.
+both keys (`node.serving.claims`) keep two moves from both being acknowledged with the same value.
 """
 
 from __future__ import annotations
@@ -47,6 +47,8 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
                 raise Failed(
                     replace(answer, kind="unavailable", message=_NO_TURN) if answer.kind == "unknown" else answer
                 )
+            if key == source and session.coordinates_edits(key):
+                session.claimed = key, answer.context.clock
         result = await body(session)
     except Exception:
         await _release(session, asked, token)
@@ -65,6 +67,7 @@ async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failur
 
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Returns the keys whose claims had lasted."""
+    session.claimed = None
     answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 
@@ -111,7 +114,7 @@ async def remove_large(
 
 def _by_version(read: GetResult | Cells) -> tuple[Change, ...]:
     if isinstance(read, GetResult):
-        return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context)),)
+        return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context, read.siblings)),)
     return tuple([Change(REMOVE_SEEN, name, seen.of_cells(cells)) for name, cells in groupby(read, attrgetter("name"))])
 
 

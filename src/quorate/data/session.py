@@ -18,11 +18,14 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from msgspec.structs import replace
 
 from quorate.core import steps
+from quorate.core.buckets import majority
+from quorate.core.causality.version_vectors import descends
 from quorate.core.changes import REMOVE, writes_stream
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.keyspace import ALL_BUCKETS
 from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.core.pages.selections import BEING_SELECTED
+from quorate.core.record import VersionVector
 from quorate.core.store import (
     Failure,
     GetRequest,
@@ -49,6 +52,7 @@ Operation = Coroutine[Any, Any, T]
 
 _CELL_BYTES: Final = 100
 """The memory of a cell, without its name and value."""
+_BEHIND: Final = Failure("unavailable", "the replicas that answered have missed writes of this key; nothing was moved")
 
 
 class Options(NamedTuple):
@@ -82,6 +86,8 @@ class Session:
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _never
         """While this is true, a transaction on one key continues beyond `resolve_ms`, without the key's lock."""
+        self.claimed: tuple[Key, VersionVector] | None = None
+        """The source of a move, and the writes that a read of it must include (`moves`)."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -159,7 +165,13 @@ class Session:
 
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
-        return await self.get(key, self.store.bucket_properties(key[0]).r_before_write)
+        properties = self.store.bucket_properties(key[0])
+        if self.claimed is None or self.claimed[0] != key:
+            return await self.get(key, properties.r_before_write)
+        found = await self.get(key, max(properties.r_before_write, majority(properties.n)))
+        if found.found and not descends(found.context.clock, self.claimed[1]):
+            raise Failed(_BEHIND)
+        return found
 
     async def put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)

@@ -33,6 +33,7 @@ class Placement:
         "copies",
         "fallbacks",
         "far",
+        "first_sides",
         "hands_over",
         "healthy_plan",
         "homes",
@@ -69,6 +70,7 @@ class Placement:
         self.other_homes = tuple(number for number in joint.homes if number != self_number)
         self.far = joint.far
         """Where there are other regions: the homes in each of them, which are written to after the own ones."""
+        self.first_sides = joint.first_sides
         self.keepers = joint.keepers
         """All homes, of every region, in an order that is the same everywhere."""
         self.spans_regions = bool(region_of) and len({region_of.get(number) for number in joint.replicas}) > 1

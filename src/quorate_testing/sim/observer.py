@@ -13,6 +13,7 @@ from collections.abc import Callable
 import msgspec
 
 from quorate.core.causality.actor import member_of
+from quorate.core.causality.dotted_version_vectors import is_derived
 from quorate.core.causality.version_vectors import join
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
@@ -169,7 +170,7 @@ class Observer:
         """`sibling`, of `record`, is on a disk for the first time."""
         dot = sibling.dot
         self.dots[key][dot] = sibling
-        if sibling.operation:
+        if sibling.operation and not is_derived(sibling.operation):
             self._dots_of_operation.setdefault((key, sibling.operation), []).append(dot)
         elif sibling.kind != TOMBSTONE:
             self._dots_of_value.setdefault((key, sibling.value), []).append(dot)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
+    NAMED_PUTS_LEVEL,
     context_of,
     own_expiry_ms,
     update,
@@ -105,6 +106,8 @@ class CellEvent:
         self.seen_marks: list[Mark] = []
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
+        self.taken: list[int] = []
+        """The puts whose values the event hands to a client (`name_of_put`)."""
         self.cleared = False
         """Everything was removed."""
         if not found.lives:
@@ -179,6 +182,8 @@ class CellEvent:
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
         record = Record(self._record.clock, self._record.siblings)
         seen = context_of(record)
+        if self.taken and self.merges and self._rules.level >= NAMED_PUTS_LEVEL:
+            seen = replace(seen, ended=(*seen.ended, *self.taken))
         return update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
 
     def _keeps_from(self) -> int:

@@ -14,7 +14,7 @@ from quorate.core import cells as read
 from quorate.core import seen
 from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent, Rules
 from quorate.core.causality.cells import place_of
-from quorate.core.causality.dotted_version_vectors import as_blind
+from quorate.core.causality.dotted_version_vectors import as_blind, name_of_put
 from quorate.core.causality.version_vectors import covers
 from quorate.core.changes import (
     ADD,
@@ -413,6 +413,7 @@ class CellWrite:
 
     def _exchange(self, change: Change) -> bytes | None:
         strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        self.event.taken += map(name_of_put, self._siblings[-1:])
         self._clear()
         if change.value is not None:
             assert isinstance(change.value, bytes)
@@ -421,7 +422,7 @@ class CellWrite:
 
     def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
         event, clock = self.event, context.clock
-        strings = [one.dot for one in self._siblings if covers(clock, *one.dot)] if name == read.COUNTER else []
+        strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
         gone = [cell for cell in cells if covers(clock, *cell.dot)]
         kept = [cell for cell in cells if not covers(clock, *cell.dot)]
         marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
@@ -430,12 +431,13 @@ class CellWrite:
         if not event.merges and (gone or marks):
             raise CallerError("the bucket or the feature level has changed since the key was read")
         event.seen_marks += marks
+        event.taken += map(name_of_put, strings)
         for mark in marks:
             run = (name, mark.actor, mark.run)
             if run not in event.marks or event.marks[run].counter < mark.counter:
                 event.marks[run] = mark
-        event.remove_strings(strings)
-        self._siblings = [one for one in self._siblings if one.dot not in strings]
+        event.remove_strings([one.dot for one in strings])
+        self._siblings = [one for one in self._siblings if one not in strings]
         self._written[name] = kept if self._counted(kept) else []
         self._shown = None
         self.changed = True

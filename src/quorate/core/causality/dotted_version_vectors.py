@@ -24,7 +24,10 @@ without an entry for each client; a causal graph, which is exact and unbounded (
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
@@ -48,6 +51,11 @@ from quorate.core.record import (
     VersionVector,
 )
 from quorate.core.record_types import BLIND
+
+NAMED_PUTS_LEVEL: Final = 3
+"""The feature level from which takers and second rounds use `name_of_put`."""
+_NAME_BITS: Final = 40
+_NAME_PREFIX: Final = 0x7A11ED
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -205,8 +213,30 @@ def update(
 
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
-    """As many of these operations as an event remembers, each once."""
-    return tuple(dict.fromkeys(ended))[-ENDED_MAX:]
+    """As many of these operations as an event remembers, each once. Ids of clients are kept first: their attempts can
+    arrive much later than a second round."""
+    once = tuple(dict.fromkeys(ended))
+    if len(once) > ENDED_MAX:
+        dropped = [one for one in once if is_derived(one)][: len(once) - ENDED_MAX]
+        once = tuple([one for one in once if one not in dropped])
+    return once[-ENDED_MAX:]
+
+
+def name_of_put(sibling: Sibling) -> int:
+    """The operation id of a value, or else one that is derived from its dot.
+
+    A command that takes the value ends this operation, and a second round of its put continues under it. Readers then
+    treat that round as a late attempt (`representatives`), so the value does not return.
+    """
+    if sibling.operation:
+        return sibling.operation
+    digest = xxh3_64_intdigest(f"{sibling.actor}:{end_of_block(sibling.counter)}".encode())
+    return _NAME_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+
+
+def is_derived(operation: int) -> bool:
+    """True if no client has chosen this id."""
+    return operation >> _NAME_BITS == _NAME_PREFIX
 
 
 def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool = False) -> Record:

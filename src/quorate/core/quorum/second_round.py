@@ -20,6 +20,10 @@ them so, the coordinator sends the put once more, before it answers the client (
 - *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node holds one beside cells,
   which may be newer. Its outcome is unknown.
 
+A new event has the name of the put (`name_of_put`). GETDEL, GETSET and RENAME record the names of the values that they
+take, so such an event stays hidden behind them, in whatever order the two arrive. If the coordinator knows of the
+taker, it makes no new event.
+
 It never speaks for another put. That one may have been acknowledged and replaced in the meantime, elsewhere.
 
 Why two puts that hear of each other do not remove each other: an event is only ever replaced by a later one. Of all

@@ -122,6 +122,9 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """The members of this region that keep a non-voting copy, on either side. They are in `far` and `keepers` too."""
     copy_change: Change | None = None
     """During a plan: (the members that this region's non-voting copies are filled from, the copies after the plan)."""
+    first_sides: tuple[tuple[int, ...], ...] = ()
+    """If several regions keep the partition: the replicas in the first one, for each side. The side that is read comes
+    first. They are the same in all regions."""
 
     @property
     def filling(self) -> Change:
@@ -271,11 +274,12 @@ class JointPlacements:
         of_before, of_after = counts_of(scheme)
         before_lists, after_lists = self._served(scheme, self._region)
         read = before_lists.of(partition, of_before) if self.reads_before else after_lists.of(partition, of_after)
+        first = self._first_sides(partition, scheme)
         if self.transition is None or self.connecting:
             far, keepers = self._elsewhere(partition, scheme, read.replicas)
             copies = self._near_copies(scheme, keepers, read.replicas)
             return JointPlacement(
-                read.replicas, (read.replicas,), read.replicas, read.fallbacks, far, keepers, copies=copies
+                read.replicas, (read.replicas,), read.replicas, read.fallbacks, far, keepers, (), copies, None, first
             )
         before = before_lists.replicas(partition, of_before)
         after = after_lists.replicas(partition, of_after)
@@ -305,7 +309,19 @@ class JointPlacements:
             tuple(given_up),
             self._near_copies(scheme, keepers, homes),
             copy_change,
+            first,
         )
+
+    def _first_sides(self, partition: int, scheme: Scheme) -> tuple[tuple[int, ...], ...]:
+        kept = regions_kept(scheme)
+        if len(self._regions) == 1 or kept[0] & kept[1] & TOGETHER:
+            return ()
+        sides = list(zip((self._before, self._after), counts_of(scheme), kept, strict=True))
+        sides = sides[:1] if self.connecting else sides if self.reads_before else sides[::-1]
+        if len({region for lists, n, bits in sides for region in lists.keeping(n, bits)}) == 1:
+            return ()
+        found = [lists.serving(lists.keeping(n, bits)[0], n, bits).replicas(partition, n) for lists, n, bits in sides]
+        return tuple(dict.fromkeys(found))
 
     def _near_copies(self, scheme: Scheme, keepers: tuple[int, ...], homes: tuple[int, ...]) -> tuple[int, ...]:
         if not is_copied(scheme):

@@ -9,7 +9,7 @@ and DEL at the first replica: replicas that know more report it when they store 
 it (`core.causality.missed_writes`).
 
 A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
-can be reached, it goes on without one. Only an edit that last-write-wins could drop is refused then.
+can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then.
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -26,7 +26,7 @@ from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADD, DELETE, EXCHANGE, PATCH, RAISE, Change, is_long, keeps_lifetime
+from quorate.core.changes import ADD, CLAIM_SOURCE, DELETE, EXCHANGE, PATCH, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -39,14 +39,14 @@ from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, written_context
-from quorate.core.turns import TURNS_LEVEL, WRITE, takes_turn
+from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
-from quorate.node.serving.turns import OVERTAKEN, Turn
+from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
@@ -202,9 +202,25 @@ class CellOperation:
         if failure is None:
             missing = [one for one in bucket.placement_of(self._key).others if not coordinator.peers.usable(one)]
             failure = coordinator.peers.failure("unavailable", _NO_MAJORITY, missing)
+            if not self._go_on_without_takers():
+                return
             refused = [one for one in refused if bucket.last_write_wins and one.request.changes[0].action == PATCH]
         if not refused or self._go_on_without(refused, coordinator.load.put_failed(failure)):
             self.start()
+
+    def _go_on_without_takers(self) -> bool:
+        """No majority is at hand. Returns whether any request is left."""
+        takers = [one for one in self._requests if takes_data(one.request.changes) or _claims_source(one)]
+        if not takers or self._coordinator.view.level < TURNS_LEVEL:
+            return True
+        failure = no_majority_to_take(self._coordinator, self._coordinator.view.placement_of(self._key).replicas)
+        return self._go_on_without(takers, self._coordinator.load.put_failed(failure))
+
+    def _majority(self, placement: Placement) -> int:
+        """How many replicas the read and the write need in order to meet the other holders of turns; 0: none."""
+        if self._has_turn() or (self._coordinator.view.level >= TURNS_LEVEL and any(map(is_of_move, self._changes))):
+            return majority(len(placement.replicas))
+        return 0
 
     def _has_turn(self) -> bool:
         return self._turn is not None and self._turn.is_held
@@ -291,6 +307,7 @@ class CellOperation:
         body = encode_record(record)
         coordinator.storage.records.decoded.remember(key, body, record)
         home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
+        needed = self._majority(placement)
         operation = PutOperation(
             coordinator,
             bucket,
@@ -300,7 +317,7 @@ class CellOperation:
             body,
             NO_PREVIOUS if self._held else replaced,
             PutResult(written_context(record, key_hash(key)), len(record.siblings)),
-            self._w(),
+            max(self._w(), needed) if placement.sides else self._w(),
             self._left_ms(),
             strict,
             self._on_put,
@@ -317,10 +334,8 @@ class CellOperation:
                 found = coordinator.witnesses(one.request, bucket, placement, key, one.w)
                 if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
                     operation.witnesses = found
-        if self._has_turn() and len(placement.replicas) > 1:
-            needed = majority(len(placement.replicas))  # The next holder reads one of them.
-            if operation.witnesses is None or operation.witnesses.needed < needed:
-                operation.witnesses = Witnesses(coordinator, placement, key, needed)
+        if needed > 1 and (operation.witnesses is None or operation.witnesses.needed < needed):
+            operation.witnesses = Witnesses(coordinator, placement, key, needed)
         coordinator.store_and_send(operation, home, marker, replaced)
 
     def _w(self) -> int:
@@ -455,7 +470,7 @@ class CellOperation:
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read what was acknowledged before, and start again."""
         w, left_ms = self._w(), self._left_ms()
-        r = max(bucket.properties.r_before_write, w, majority(len(placement.replicas)) if self._has_turn() else 0)
+        r = max(bucket.properties.r_before_write, w, self._majority(placement))
         r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, it leaves time for a write without it.
         get = GetOperation(self._coordinator, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
@@ -472,12 +487,15 @@ class CellOperation:
             # A stale value or lifetime would hide the right one.
             if not self._go_on_without([one for one in self._requests if keeps_lifetime(one.request.changes)], result):
                 return
+            if not self._go_on_without_takers():
+                return
         elif coordinator.view.version == get.version:
             self._settled = True
-            replicas = get.placement.replicas
-            answered = len([one for one in replicas if one in get.answers])
-            if self._turn is not None and answered < majority(len(replicas)):
+            sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.unknowing]
+            if self._turn is not None and self._turn.is_held and not are_majorities(sides, get.answers):
                 self._turn.spoil()  # A fallback has answered in place of a replica.
+            elif not are_majorities(sides, knowing) and not self._go_on_without_takers():
+                return
             if len(get.answers) >= self._w() and not get.behind(get.digest):
                 self._lasting = get.digest if get.placement.coordinates else NO_PREVIOUS
         elif self._left_ms() <= 1:
@@ -546,6 +564,10 @@ class CellOperation:
         finally:
             if requests:
                 self._done(self._key)
+
+
+def _claims_source(one: WaitingRequest) -> bool:
+    return bool(one.request.changes[0].action == CLAIM_SOURCE)
 
 
 def _ignore(argument: object, durable: bool) -> None:

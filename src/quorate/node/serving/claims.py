@@ -5,6 +5,9 @@ At the source, so do writes that hand a value to their client, such as GETSET an
 would miss: APPEND, and EXPIRE of cells. All other writes go on. A claim also takes the key's turn (`core.turns`), which
 holds back other coordinators, and changes of a string's lifetime.
 
+The source's claim is refused without a turn. Its reply has the clock of a record that includes all earlier takes, and
+the move must read at least that.
+
 Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
 
 A request that has to wait is sent again by the node that it came from. If the coordinator held it, it would seem slow,
@@ -21,21 +24,25 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
 from quorate.core.errors import CallerError, StorageError
 from quorate.core.keyspace import storage_key
-from quorate.core.messages import ForwardPut
+from quorate.core.messages import NO_PREVIOUS, ForwardPut
 from quorate.core.pages.layout import CELL_BYTES, is_paged, paged_in
 from quorate.core.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.core.pages.puts import kept_as_marks, trees_of
 from quorate.core.pages.selections import foreign_sums
+from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
-from quorate.core.turns import MOVE, TURNS_LEVEL
+from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, takes_data
 from quorate.node.peers.gather import Answers, ask
-from quorate.node.serving.turns import Turn
+from quorate.node.peers.steps import run
+from quorate.node.serving.move_turns import MoveTurns
+from quorate.node.view import Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -77,6 +84,13 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     return is_pop or keeps_lifetime(changes) or is_claim(request)
 
 
+def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
+    """How much longer `request` may take because it needs a turn in the first region."""
+    if not (placement.first_sides and request.changes and (takes_data(request.changes) or is_claim(request))):
+        return 0
+    return int(FIRST_REGION_ROUND_TRIPS * coordinator.peers.patience_ms(placement.keepers))
+
+
 def may_wait(request: PutRequest) -> bool:
     """True if a claim can make `request`, which has changes, wait."""
     first = request.changes[0]
@@ -85,11 +99,12 @@ def may_wait(request: PutRequest) -> bool:
 
 
 class _Claim:
-    def __init__(self, token: object, is_source: bool, since_ms: float, turn: Turn) -> None:
+    def __init__(self, token: object, is_source: bool, since_ms: float, turns: MoveTurns) -> None:
         self.token = token
         self.is_source = is_source
         self.since_ms = since_ms
-        self.turn = turn
+        self.turns = turns
+        self.holds_ms = HOLD_MS
 
 
 class Claims:
@@ -150,7 +165,7 @@ class Claims:
 
     def awaits_release(self) -> bool:
         newest = next(reversed(self._claims.values()), None)
-        return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + HOLD_MS
+        return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> bool:
         """True if `request`, which has changes, is answered here."""
@@ -158,12 +173,12 @@ class Claims:
         is_held = claim is not None and is_claim(request) and claim.token == change.value
         if change.action == RELEASE:
             if is_held:
-                self._claims.pop(key).turn.end(timeout_ms, lambda lasted: reply(_YES if lasted else _NO))
+                run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
             else:
                 reply(_NO)
             return True
         if claim is not None and not is_held and _conflicts(request, claim):
-            if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + HOLD_MS:
+            if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + claim.holds_ms:
                 reply(_WAIT)
                 return True
             self._drop(key)
@@ -185,31 +200,47 @@ class Claims:
             reply(refusal)
             return
         self._drop(key)  # An earlier attempt of the same move.
-        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, Turn(coordinator, key, MOVE, TURN_MS))
+        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, MoveTurns(coordinator, key, TURN_MS))
         self._claims[key] = claim
+        behind = PutRequest(request.bucket, request.key, changes=(change,))
 
-        def on_turn() -> None:
+        def left_ms() -> int:
+            return max(1, int(now_ms + timeout_ms - coordinator.ports.clock.monotonic_ms()))
+
+        def on_turns(refusal: Failure | None) -> None:
             if self._claims.get(key) is not claim:
                 reply(_BUSY)
-            elif refusal := claim.turn.refusal:
+            elif refusal is not None:
                 self._drop(key)
                 reply(refusal)
-            elif claim.is_source and key in coordinator.queues.waiting:
-                # A write that came earlier may take the value, so the move must read after it.
-                behind = PutRequest(request.bucket, request.key, changes=(change,))
-                left_ms = max(1, int(now_ms + timeout_ms - coordinator.ports.clock.monotonic_ms()))
-                coordinator.queues.do(key, behind, w, left_ms, reply)
+            elif result := self._granted(key, claim):
+                reply(result)
             else:
-                reply(_YES)
+                coordinator.queues.do(key, behind, w, left_ms(), reply)
 
         if coordinator.view.level >= TURNS_LEVEL and not coordinator.view.bucket_of(key).serialised:
-            claim.turn.take(timeout_ms, on_turn)
+            claim.holds_ms += first_region_ms(coordinator, request, coordinator.view.placement_of(key))
+            run(claim.turns.take(claim.is_source, left_ms), on_turns)
         else:
-            on_turn()
+            on_turns(None)
+
+    def _granted(self, key: bytes, claim: _Claim) -> PutResult | None:
+        """The reply to a claim. None: it has to read the replicas, or wait for a write that may take the value."""
+        if claim.is_source and key in self._coordinator.queues.waiting:
+            return None
+        if not (claim.is_source and claim.turns.own.is_held):
+            return _YES
+        agreed = claim.turns.own.agreed_digest(1)
+        try:
+            record, _, digest = self._coordinator.storage.records.previous(key)
+        except StorageError:
+            return None
+        is_agreed = agreed != NO_PREVIOUS and agreed == (ABSENT_DIGEST if record is None else digest)
+        return PutResult(context_of(record), 0, (1,)) if is_agreed else None
 
     def _drop(self, key: bytes) -> None:
         if key in self._claims:
-            self._claims.pop(key).turn.release()
+            self._claims.pop(key).turns.release()
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
         """A reset is refused if its marks do not fit (`core.sums`). A move must learn that before it copies."""

@@ -33,6 +33,7 @@ from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
 from quorate.core.transactions import is_ordinary
+from quorate.core.turns import TURNS_LEVEL, takes_data
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
@@ -44,9 +45,10 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving import repeat_reads, repeats
 from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.cell_operation import CellOperation
-from quorate.node.serving.claims import Claims, needs_one_coordinator
+from quorate.node.serving.claims import Claims, first_region_ms, needs_one_coordinator
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
+from quorate.node.serving.first_region import Takes
 from quorate.node.serving.forward import ForwardOperation
 from quorate.node.serving.get_batches import GetBatches
 from quorate.node.serving.get_operation import GetOperation, GetReply
@@ -185,6 +187,7 @@ class Coordinator:
         peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
         self.turns = Turns(self)
         self.claims = Claims(self)
+        self._takes = Takes(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -324,9 +327,10 @@ class Coordinator:
         may_be_lone = w == 1 and bool(self.view.other_numbers) and not bucket.serialised
         if may_be_lone and self.lone_writes.delays(request, reply, remaining_ms > 0, caught_up, timeout_ms):
             return
-        if changes and not remaining_ms:
-            reply = self.claims.following_up(request, timeout_ms, reply)
         partition, placement = self.place(bucket, name, key)
+        if changes and not remaining_ms:
+            timeout_ms += 0 if request.timeout_ms else first_region_ms(self, request, placement)
+            reply = self.claims.following_up(request, timeout_ms, reply)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (
             partition in self.filling.held_back or (request.context is None and not remaining_ms)
@@ -433,6 +437,8 @@ class Coordinator:
             witnesses = self.witnesses(request, bucket, placement, key, w)
         if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(self)):
             reply(self.lacks_replica(placement))
+        elif changes and placement.first_sides and self._needs_first_region(changes, bucket):
+            self._takes.do(key, request, w, timeout_ms, reply)
         elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif (request.repeated or _has_marks(request)) and not caught_up and repeats.needs_read(request, placement):
@@ -440,6 +446,9 @@ class Coordinator:
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
         else:
             self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, witnesses)
+
+    def _needs_first_region(self, changes: tuple[Change, ...], bucket: BucketView) -> bool:
+        return takes_data(changes) and self.view.level >= TURNS_LEVEL and not bucket.serialised
 
     def _put_value(
         self,

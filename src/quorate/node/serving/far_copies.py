@@ -18,9 +18,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import ClassVar, Final
 
+from quorate.core.buckets import majority
 from quorate.core.errors import Overloaded, PeerError, StorageError
 from quorate.core.limits import FAR_COPIES_BYTES_MAX
-from quorate.core.messages import Contested, FarWrite, PagesPush, Status, Write, WriteReply
+from quorate.core.messages import FLAG_MAJORITY, Contested, FarWrite, PagesPush, Status, Write, WriteReply
 from quorate.node.fence import Fence
 from quorate.node.peers.peers import Peers
 from quorate.node.ports import Ports
@@ -246,9 +247,10 @@ class _PassedOn:
         self._holders: list[int] = []
         here = (far.ports.number, *placement.neighbours)
         sides = [[number for number in side if number in here] for side in placement.sides or (here,)]
-        self._needed = [
-            (side, min(w, len(side))) for side, w in zip(sides, bucket.needed(bucket.w, placement), strict=True)
-        ]
+        needed = bucket.needed(bucket.w, placement)
+        if message.flags & FLAG_MAJORITY:
+            needed = tuple([majority(len(side)) for side in sides])
+        self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
         """While a plan is under way in this region, enough of the replicas before it and of those after it."""
         self._committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)

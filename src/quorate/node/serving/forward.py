@@ -23,7 +23,7 @@ from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.core.transactions import is_ordinary
-from quorate.node.serving.claims import needs_one_coordinator
+from quorate.node.serving.claims import first_region_ms, needs_one_coordinator
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -90,6 +90,8 @@ class ForwardOperation:
         self.started_ms = coordinator.ports.clock.monotonic_ms()
         self.patience_ms = coordinator.peers.patience_ms(waited_for)
         """For how long the target may wait for the farthest replica."""
+        if placement.first_sides and isinstance(request, PutRequest):
+            self.patience_ms += first_region_ms(coordinator, request, placement)
         self.attempt_ms = timeout_ms / 3
         """How long one target has."""
         self.sent_ms = self.started_ms

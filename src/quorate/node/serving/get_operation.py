@@ -87,6 +87,7 @@ class GetOperation(GetTally):
         "fetching",
         "forwarded",
         "id",
+        "is_far",
         "key",
         "large_bytes",
         "merged",
@@ -119,6 +120,8 @@ class GetOperation(GetTally):
         self.outcomes = RequestOutcomes(coordinator, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
+        self.is_far = False
+        """The others are in another region. They send their records at once, and `far_copies` brings them ours."""
         self.fetching: list[int] = []
         self.digest = ABSENT_DIGEST
         self.merged = b""
@@ -172,7 +175,7 @@ class GetOperation(GetTally):
         if verdict == ASK_ANOTHER:
             self._act(ASK_ANOTHER)
         for member in awaited:
-            self._ask(member, False)
+            self._ask(member, self.is_far)
 
     def take_over(self, number: int, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
         """In place of `start`, for a get whose batch has read `body` here and has asked `member` (`batch`)."""
@@ -529,7 +532,7 @@ class GetOperation(GetTally):
         coordinator = self.coordinator
         if self.version != coordinator.view.version:
             return  # Who keeps the key, and how conflicts are settled, may be different now.
-        if self._held_back():
+        if self.is_far or self._held_back():
             return
         behind = [member for member in behind if member in self.placement.replicas]  # Fallbacks hold hints, no replica.
         coordinator.ports.count("read_repairs", len(behind))

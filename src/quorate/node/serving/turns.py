@@ -17,7 +17,7 @@ from quorate.core.errors import StorageError
 from quorate.core.messages import NO_PREVIOUS, Status, TurnAsk, TurnEnd, TurnReply
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.store import Failure
-from quorate.core.turns import HOLD_MS, Grant, TurnTable
+from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, TurnTable
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -45,6 +45,24 @@ _NOT_READY: Final = int(Status.NOT_READY)
 _OUTBID: Final = int(Status.OUTBID)
 _STALE_RING: Final = int(Status.STALE_RING)
 _FENCED: Final = int(Status.FENCED)
+
+
+def no_majority_to_take(coordinator: Coordinator, replicas: tuple[int, ...], where: str = "") -> Failure:
+    text = (
+        f"this command needs a majority of the key's replicas{where}, or two clients could take the same data. Nothing "
+        "was taken: try again later, or read the data and remove it with DEL, SREM or ZREM"
+    )
+    return coordinator.peers.failure(
+        "unavailable", text, [one for one in replicas if not coordinator.peers.usable(one)]
+    )
+
+
+def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:
+    """True if `members` include a majority of each side."""
+    for side in sides:  # noqa: SIM110 - a generator is slower
+        if len([member for member in side if member in members]) < majority(len(side)):
+            return False
+    return True
 
 
 class Turns:
@@ -76,7 +94,8 @@ class Turns:
         now_ms = coordinator.ports.clock.monotonic_ms()
         asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
         may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(coordinator.view.other_numbers)
-        if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms):
+        round_trip_ms = coordinator.peers.patience_ms((member,))
+        if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
             return TurnReply(number, _OUTBID)
         time = coordinator.storage.new_versions.time_after(self._table.expired_until)
         digest = self.digest_of(key)
@@ -153,8 +172,7 @@ class Turn:
     def _ask(self) -> None:
         coordinator = self._coordinator
         now_ms, placement = coordinator.ports.clock.monotonic_ms(), coordinator.view.placement_of(self._key)
-        # Each ring shares a side with the next, so their majorities overlap.
-        self._sides = placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
+        self._sides = self._sides_in(placement)
         members = self._reachable(placement)
         is_cut_off = not self._is_majority(members) or (self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists)
         if is_cut_off and now_ms >= coordinator.turns.restarted_ms + CONNECTING_MS:
@@ -167,11 +185,18 @@ class Turn:
         else:
             self._ask_later()
 
+    def _sides_in(self, placement: Placement) -> tuple[tuple[int, ...], ...]:
+        """Each ring shares a side with the next, so their majorities overlap."""
+        if self._kind == TAKE and placement.first_sides:
+            return placement.first_sides
+        return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
+
     def _begin_round(self, members: list[int], now_ms: float) -> None:
         coordinator, peers, own = self._coordinator, self._coordinator.peers, self._coordinator.ports.number
         others = [member for member in members if member != own]
         way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
-        self._hold_ms = min(self._least_ms + int(ROUND_TRIPS * way_ms), HOLD_MAX_MS)
+        round_trips = FIRST_REGION_ROUND_TRIPS if self._kind == TAKE else ROUND_TRIPS
+        self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
         self._version, self._asked_ms, self._is_spoilt = coordinator.view.version, now_ms, False
         self._contact_ms = peers.contact_changed_ms
         time = coordinator.storage.new_versions.time_after(self._after)
@@ -188,6 +213,8 @@ class Turn:
         """Suspects are asked too, if the write would go to them."""
         peers, bucket = self._coordinator.peers, self._coordinator.view.bucket_of(self._key)
         homes = placement.homes if len(self._sides) > 1 else placement.replicas
+        if self._kind == TAKE:
+            homes = tuple(dict.fromkeys([member for side in self._sides for member in side]))
         usable = [member for member in homes if peers.usable(member)]
         if self._is_majority(usable):
             return usable
@@ -197,10 +224,7 @@ class Turn:
         return [member for member in homes if peers.connected(member)]
 
     def _is_majority(self, members: Collection[int]) -> bool:
-        for side in self._sides:  # noqa: SIM110 - a generator is slower
-            if len([member for member in side if member in members]) < majority(len(side)):
-                return False
-        return True
+        return are_majorities(self._sides, members)
 
     def _open(self, members: list[int], remind_ms: float) -> int:
         self._awaited, self._refusing, self._granted = list(members), [], {}
@@ -317,6 +341,11 @@ class Turn:
             return False
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
         return is_old or self._is_spoilt or self._version != self._coordinator.view.version
+
+    def meets_present_ring(self) -> bool:
+        """True if a turn that is taken now still needs a majority that has granted this one."""
+        present = self._sides_in(self._coordinator.view.placement_of(self._key))
+        return any(are_majorities([side], self._granted) for side in present)
 
     def spoil(self) -> None:
         self._is_spoilt = True

@@ -19,11 +19,13 @@ from quorate.core.causality.actor import member_of, remembers, unobstructed, vou
 from quorate.core.causality.cell_events import Rules, writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
+    NAMED_PUTS_LEVEL,
     as_blind,
     context_of,
     has_ended,
     join_contexts,
     latest_of,
+    name_of_put,
     resolve_last_write_wins,
     sync,
     update,
@@ -32,6 +34,7 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.cells import has_names
 from quorate.core.changes import PATCH, Change
 from quorate.core.errors import CallerError
 from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep, may_live_elsewhere
@@ -73,6 +76,7 @@ _NO_TOTALS: Final = (
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
+_TAKEN: Final = "another client has taken its value in the meantime"
 
 
 class Redo:
@@ -293,17 +297,20 @@ class NewVersions:
         if record is None or not remembers(marker, record.clock, seen.clock):
             marker = 0
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
+        if self._view.level >= NAMED_PUTS_LEVEL and own.kind != TOMBSTONE:
+            own = replace(own, operation=name_of_put(own))
+        is_taken = own.operation in told.ended or has_ended(here, own.operation)
+        if is_taken and event is not None:
+            raise CallerError(_TAKEN)
         if event is not None:
             cells = sent.cells
             marks = told.marks if writes_level_2(here, self._view.level) else ()
             if event.time <= told.time or told.ended or marks:
-                event = replace(event, ended=latest_of(event.ended + told.ended))
-                event, marker = self._gone_on(
-                    event, marker, max(event.time, told.time, context_of(here).time), here.clock
-                )
+                event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
+                after = max(event.time, told.time, context_of(here).time)
+                event, marker = self._gone_on(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
-                if marks:
-                    cells = with_marks(cells, kept, marks, event.dot, event.time)
+                cells = with_marks(cells, kept, marks, event.dot, event.time) if marks else cells
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], cells))
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
@@ -313,7 +320,11 @@ class NewVersions:
                 last_write_wins and bool(here.siblings) and not new.siblings and told.time < context_of(here).time
             )
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
-                return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
+                if not is_taken:
+                    return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
+                if len(here.siblings) > 1 or has_names(here.cells) or not descends(here.clock, told.clock):
+                    raise CallerError(_TAKEN)
+                new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new)
         seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells))

@@ -6,6 +6,7 @@
   others. Where operations do not overlap, this leaves one possibility.
 - While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it. In an
   `lww` bucket of one region, that holds for acknowledged APPENDs under any fault.
+- Of two GETDELs that return a value, one sees the other, under any fault and in any regions.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 """
 
@@ -104,6 +105,11 @@ class Operation:
         return is_edit and (self.one_coordinator or needs_majority) and len(self.conflicts) == 1
 
     @property
+    def takes_value(self) -> bool:
+        is_taken = self.commands[0][0] == "GETDEL" and any(isinstance(reply, str) for reply in self.replies or ())
+        return is_taken and self.edits_in_one_step and len(self.conflicts) == 1
+
+    @property
     def reads_only(self) -> bool:
         return all(words[0] in READS and not words[-1].startswith("@") for words in self.commands)
 
@@ -191,10 +197,11 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """Is it an edit of a string, a write with a context, or a command that found a value and removed it?"""
+    """Is it an edit of a string, a write with a context, or a DEL that removed something? Below feature level 3,
+    commands that take the value count too."""
     words = write.commands[0]
     if words[0] in ("GETDEL", "GETSET", "RENAME"):
-        return any(isinstance(reply, str) for reply in write.replies or ())
+        return not write.edits_in_one_step and any(isinstance(reply, str) for reply in write.replies or ())
     return write.keeps_lifetime or "CTX" in words or (words[0] == "DEL" and write.replies == [1])
 
 
@@ -258,6 +265,7 @@ class _Search:
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
         self._see_all = _mask(i for i in numbers if history[i].decided)
         self._take_turns = _mask(i for i in numbers if history[i].takes_turns)
+        self._take_values = _mask(i for i in numbers if history[i].takes_value)
         self._inherit = _mask(i for i in numbers if _inherits(history[i], history))
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
         self._began_before = [_mask(i for i in numbers if _may_see(history[i], one)) for one in history]
@@ -401,6 +409,7 @@ class _Search:
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         required |= self._take_turns if operation.takes_turns else 0
+        required |= self._take_values if operation.takes_value else 0
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]

@@ -98,11 +98,11 @@ def test_opposite_infinities_have_a_score(clients: Clients) -> None:
     assert clients.on_both("ZRANGE", "board", 0, -1, "WITHSCORES") == [b"ada", b"-inf", b"grace", b"1"]
 
 
-def test_members_that_both_sides_pop_are_gone(clients: Clients) -> None:
+def test_members_that_both_sides_remove_are_gone(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "jobs", 1, "first", 2, "second", 3, "third")
     clients.part()
-    assert clients.call(LEFT, "ZPOPMIN", "jobs") == [b"first", b"1"]
-    assert clients.call(RIGHT, "ZPOPMIN", "jobs", 2) == [b"first", b"1", b"second", b"2"]
+    assert clients.call(LEFT, "ZREMRANGEBYRANK", "jobs", 0, 0) == 1
+    assert clients.call(RIGHT, "ZREMRANGEBYRANK", "jobs", 0, 1) == 2
     clients.merge()
     assert clients.on_both("ZRANGE", "jobs", 0, -1) == [b"third"]
 

@@ -289,7 +289,7 @@ def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write:
         assert str(cluster.do(node, removal)).startswith("UNAVAILABLE")
 
 
-@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k", "PEXPIRE b:k 5"])
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
 def test_one_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
     cluster = Cluster(5, "siblings")
     fallback = cluster.others[0]

@@ -1,0 +1,200 @@
+"""Commands that take data hand it to one client, in partitions and across regions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core.messages import TurnAsk, Write
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.node.serving.test_kept_lifetimes import Cluster
+from tests.unit.node.serving.test_turns import hold_back, send
+
+TAKES = [
+    ("SADD @ a", "SPOP @", b"a"),
+    ("ZADD @ 1 a", "ZPOPMIN @", [b"a", b"1"]),
+    ("ZADD @ 1 a", "ZMPOP 1 @ MAX", [b"b:{k}", [[b"a", b"1"]]]),
+    ("SET @ a", "GETDEL @", b"a"),
+    ("INCRBY @ 5", "GETDEL @", b"5"),
+    ("SET @ a", "RENAME @ @to", b"OK"),
+    ("SADD @ a", "SMOVE @ @to a", 1),
+]
+EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
+
+
+def on_key(lines: str) -> str:
+    return lines.replace("@", "b:{k}")
+
+
+def is_refused(reply: Any) -> bool:
+    return str(reply).startswith("UNAVAILABLE") and "majority" in str(reply)
+
+
+class Regions(Cluster):
+    """Three regions of three nodes. `eu` is the first, 80 ms from `us` and 300 ms from `ap`."""
+
+    def __init__(self, *properties: str) -> None:
+        regions = ("eu", "us", "ap")
+        places = {number: regions[(number - 1) % 3] for number in range(1, 10)}
+        MembershipCluster.__init__(self, 9, regions=regions, places=places)
+        self.world.run(3_000)
+        if properties:
+            self.call(1, "KV.BUCKET b " + " ".join(properties) + "; wait 3000; PING")
+
+    def race(self, *sent: tuple[int, int, str]) -> list[Any]:
+        """Send each (delay in ms, node, command). Returns the replies."""
+        sessions = {}
+        for place, (delay_ms, node, line) in enumerate(sent):
+            self.world.at(delay_ms, lambda at=place, to=node, one=line: sessions.update({at: send(self, to, one)}))
+        self.world.run(max(delay_ms for delay_ms, _, _ in sent) + 5_000)
+        return [sessions[place].replies()[0] for place in range(len(sent))]
+
+
+@pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
+def test_only_the_side_with_a_majority_takes(properties: str) -> None:
+    cluster = Cluster(properties)
+    for creation, take, value in TAKES:
+        cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
+        cluster.part(cluster.first, cluster.fallback)
+        for node in (cluster.first, cluster.fallback):
+            assert str(cluster.call(node, on_key(take))).startswith("UNAVAILABLE"), take
+        assert cluster.call(cluster.second, on_key(take)) == value
+        cluster.heal()
+        cluster.world.run(1_000)
+        assert cluster.call(cluster.first, on_key(take)) != value
+
+
+def test_a_refused_take_gives_advice_and_holds_up_no_other_write() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5"))
+    cluster.part(cluster.first, cluster.fallback)
+    sessions = [send(cluster, cluster.first, on_key(line)) for line in ("INCR @", "GETDEL @", "GETSET @ 0", "INCR @")]
+    cluster.world.run(100)
+    added, refused, *others = [session.replies()[0] for session in sessions]
+    assert is_refused(refused) and [added, *others] == [6, b"6", 1]
+
+
+@pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
+def test_a_move_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
+    cluster = Cluster("r=1 w=1")
+    cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.first, Write)
+    move = send(cluster, cluster.first, on_key("RENAME @ @to"))
+    cluster.world.run(100)
+    assert move.replies() == []
+    let_go()
+    cluster.part(cluster.first)
+    assert move.replies() == [b"OK"] and cluster.call(cluster.second, on_key(take)) not in (b"a", b"OK")
+
+
+@pytest.mark.parametrize(("creation", "take", "value"), TAKES)
+def test_regions_hand_out_a_value_once(creation: str, take: str, value: Any) -> None:
+    cluster = Regions()
+    for delays_ms in ((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)):
+        cluster.call(1, on_key(f"DEL @ @to; {creation}; wait 500; PING"))
+        replies = cluster.race(*[(ms, node, on_key(take)) for ms, node in zip(delays_ms, (1, 2, 3), strict=True)])
+        assert replies.count(value) == 1, replies
+        assert all("no such key" in str(reply) for reply in replies if isinstance(reply, Exception)), replies
+
+
+def test_a_client_in_another_region_takes_its_own_write_and_sees_it_gone() -> None:
+    cluster = Regions("conflicts=lww")
+    for creation, take, value in TAKES:
+        assert cluster.call(3, on_key(f"DEL @to; {creation}; {take}")) == value
+        assert [cluster.call(node, on_key("EXISTS @")) for node in (6, 4)] == [0, 0]
+
+
+@pytest.mark.parametrize(("creation", "take", "value"), TAKES[::3])
+def test_a_region_that_was_cut_off_neither_takes_nor_repeats(creation: str, take: str, value: Any) -> None:
+    cluster = Regions()
+    cluster.call(1, on_key(f"{creation}; INCRBY @n 5; wait 500; PING"))
+    cluster.part(*US)
+    refusal = cluster.call(2, on_key(take))
+    assert is_refused(refusal) and "eu" in str(refusal)
+    assert cluster.call(2, on_key("GETSET @n 0")) == b"5"
+    assert cluster.call(3, on_key(take)) == value
+    cluster.heal()
+    assert cluster.call(2, on_key(take)) != value
+
+
+def test_the_first_region_takes_without_the_others() -> None:
+    cluster = Regions()
+    cluster.part(*EU)
+    for creation, take, value in TAKES:
+        assert cluster.call(1, on_key(f"DEL @to; {creation}; {take}")) == value
+
+
+def test_a_take_that_the_first_region_has_not_stored_is_unknown() -> None:
+    cluster = Regions()
+    cluster.call(2, on_key("SET @ a; wait 500; PING"))
+    cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
+    assert str(cluster.call(2, on_key("GETDEL @"))).startswith("UNKNOWN")
+    assert cluster.call(2, on_key("GET @")) is None
+
+
+def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer() -> None:
+    cluster = Regions()
+    cluster.call(1, on_key("ZADD @ " + " ".join(f"{job} {job}" for job in range(100)) + "; wait 500; PING"))
+    workers = {node: send(cluster, node, on_key("ZPOPMIN @")) for node in cluster.nodes}
+    jobs: dict[int, list[bytes]] = {node: [] for node in workers}
+    for step in range(100):
+        producer = send(cluster, 1 + step % 9, on_key(f"ZADD @ 5000 new{step}"))
+        cluster.world.run(60)
+        assert producer.replies() == [1]
+        for node, session in workers.items():
+            if replies := session.replies():
+                if not str(replies[0]).startswith("OVERLOADED"):
+                    jobs[node].append(replies[0][0])
+                workers[node] = send(cluster, node, on_key("ZPOPMIN @"))
+    found = [job for taken in jobs.values() for job in taken]
+    assert len(set(found)) == len(found) and all(jobs.values())
+
+
+def test_one_region_asks_for_one_turn() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
+    cluster.sent.clear()
+    assert cluster.call(cluster.first, on_key("GETDEL @")) == b"a"
+    assert len({message.id for _, _, message in cluster.sent if isinstance(message, TurnAsk)}) == 1
+
+
+def test_takes_stay_exclusive_while_another_region_becomes_the_first() -> None:
+    cluster = Regions()
+    cluster.call(1, on_key("SADD @ " + " ".join(map(str, range(40))) + "; wait 500; PING"))
+    sent = [(300 * step, 1 + step % 9, on_key("SPOP @")) for step in range(30)]
+    *replies, _ = cluster.race(*sent, (900, 1, "KV.BUCKET b regions=us,ap"))
+    found = [reply for reply in replies if isinstance(reply, bytes)]
+    assert len(set(found)) == len(found) > 25
+    assert cluster.nodes[1].view.bucket(b"b").placements[0].first_sides[0][0] in US
+    left = set(cluster.call(2, on_key("SMEMBERS @")))
+    assert not left & set(found) and len(left) + len(found) + sum("UNKNOWN" in str(one) for one in replies) >= 40
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
+@pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
+def test_the_second_round_of_a_put_does_not_bring_back_a_taken_value(conflicts: str, missed: str, take: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", "strict=true")
+    first, _, then = take.partition("; ")
+    outcomes = set()
+    for delay_ms in range(33, 130, 6):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key(f"{missed}; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        put = send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        taken = cluster.call(cluster.first, on_key(first))
+        cluster.call(cluster.first, on_key(then or "PING"))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        moved, left = [cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1] for key in ("@to", "@")]
+        was_taken = bool({taken, *[row[0] for row in moved]} & {b"100", b"105"})
+        is_left = any(row[0].startswith(b"10") for row in left)
+        assert not (was_taken and is_left), (delay_ms, taken, left)
+        may_be_replaced = "7" in take or (conflicts, missed) == ("lww", "SET @ old")  # Its clock is behind.
+        assert put.replies() == [b"OK"] and (was_taken or is_left or may_be_replaced), delay_ms
+        outcomes.add(was_taken)
+    assert True in outcomes and cluster.counter("puts_in_two_rounds")
