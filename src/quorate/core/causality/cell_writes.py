@@ -200,6 +200,10 @@ class CellWrite:
         self._written[name] = [cell for cell in self._at(name) if cell.dot != dot]
         self._shown = None
 
+    def correct(self, name: bytes, dot: tuple[Actor, int], value: bytes) -> None:
+        """Replace what the event `dot` wrote under `name`, if it is still there."""
+        self._written[name] = [self.event.cell(name, value) if cell.dot == dot else cell for cell in self._at(name)]
+
     def _refuse_other_type(self, kind: bytes) -> None:
         if not self._shown:
             self._shown = read.shown_type(self._siblings, self._now())

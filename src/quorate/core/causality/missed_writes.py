@@ -24,10 +24,10 @@ from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import EXPIRY, cells_of, cells_of_type, has_names, lifetime_cells, value_cells
+from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
-from quorate.core.record_types import TOMBSTONE, Actor, Dot, Record
+from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """Of one request. None: its outcome is unknown."""
@@ -121,10 +121,20 @@ class FirstEvent:
                         second.take_back(change.name, self.dot)
         if requests[0] == DELETE:
             return replies
+        if requests[0][0].action == RAISE and not withdrawn:
+            self._correct_sketch(second, requests, informed.event.found.cells)
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
         return replies
+
+    def _correct_sketch(self, second: CellWrite, requests: Sequence[tuple[Change, ...]], before: Cells) -> None:
+        """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay."""
+        name = requests[0][0].name
+        standing = [cell.dot for cell in cells_of(before, name)]
+        if any(cell.actor == self.dot[0] and cell.dot not in standing for cell in cells_of(self.built_on.cells, name)):
+            added = [change.value for changes in requests for change in changes if isinstance(change.value, bytes)]
+            second.correct(name, self.dot, greatest_bytes(added))
 
     def _without_event(self, record: Record) -> Record:
         """What a node would hold if others had not told it of the event already. It is only read, never stored."""

@@ -327,3 +327,24 @@ def test_a_copied_collection_gets_a_concurrent_lifetime_as_one_key() -> None:
     cluster.on_both_sides("COPY b:{k} b:k REPLACE", "EXPIRE b:k 100; SADD b:k added")
     assert sorted(cluster.call(cluster.second, "SMEMBERS b:k")) == [b"added", b"copied"]
     assert 0 < cluster.call(cluster.second, "TTL b:k") <= 100
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("missed", "count", "ttl"),
+    [("KV.DEL b:k CTX {context}", 1, -1), ("KV.DEL b:k CTX {older}", 3, 100)],
+)
+def test_a_sketch_does_not_revive_elements_whose_delete_its_coordinator_has_missed(
+    conflicts: str, missed: str, count: int, ttl: int
+) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", "strict=true")
+    cluster.call(cluster.first, "PFADD b:k a")
+    older = cluster.context()
+    cluster.call(cluster.first, "PFADD b:k b; EXPIRE b:k 100; wait 50; PING")
+    line = missed.format(context=cluster.context(), older=older)
+    cluster.muted.add(cluster.first)
+    assert not isinstance(cluster.call(cluster.second, line), Exception)
+    cluster.muted.clear()
+    assert cluster.call(cluster.first, "PFADD b:k c; PFCOUNT b:k") == count
+    assert cluster.call(cluster.first, "TTL b:k") == ttl
+    assert cluster.counter("cell_writes_in_two_rounds") == 1
