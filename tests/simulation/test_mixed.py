@@ -63,6 +63,11 @@ def test_every_read_between_rounds_is_answered_and_judged() -> None:
         assert [one.round // 5 for one in subject.history if one.round % 5 == 2] == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
+def test_the_search_revisits_a_guess_that_is_read_many_rounds_later() -> None:
+    assert run(36_701_188, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

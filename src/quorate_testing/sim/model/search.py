@@ -283,7 +283,7 @@ class _Search:
 
     def verdict(self) -> Verdict:
         """One bad guess can cost more than many fresh starts, so the search restarts. Dead ends stay known."""
-        for _ in range(ATTEMPTS_MAX):
+        for attempt in range(ATTEMPTS_MAX):
             self._steps = self._reached = 0
             try:
                 if self._extend(0, State(), ()):
@@ -292,7 +292,8 @@ class _Search:
             except _GivenUp:
                 stuck = self._history[self._furthest[1]].round
                 rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
-                for round in sorted(rounds)[-3:]:
+                # The bad guess may be older: a copy of one of several values can go unread for many rounds.
+                for round in sorted(rounds)[-3 - attempt // 5 :]:
                     self._restarts[round] = self._restarts.get(round, 0) + 1
         else:
             return Verdict(False, self._history[self._furthest[1]])
