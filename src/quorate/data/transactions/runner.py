@@ -32,6 +32,8 @@ INTERLEAVED: Final = "other clients could write in between"
 """Why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _ASK_LATE_AFTER_MS: Final = 1_000
+_KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
+"""Older reads are repeated: their keys may well have changed, and their reservations need renewing."""
 _NOT_DONE: Final = Failure("unavailable", "not done: the replicas of the key did not answer in time; retry")
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
@@ -136,6 +138,8 @@ class _Batch:
         self._after_commit: Sequence[Callable[[], object]] = ()
         """Both are of the latest attempt to commit."""
         self._held_bytes = 0
+        self._read_ms = 0.0
+        """When it last began to read all keys."""
         self._pause_ms = 0.0
         """How long the keys stay locked after the commit (`backoff`)."""
 
@@ -164,21 +168,22 @@ class _Batch:
 
     async def _attempt_until_committed(self) -> list[Any]:
         """The outcome of each transaction."""
-        attempts, reads = self._attempts, None
+        attempts, reads = self._attempts, dict[Key, GetResult]()
         if any(map(self._is_contended, self._keys)):
             attempts.take_ticket()
         while True:
             attempts.begin()
-            reads = reads or await self._read()
-            ran, reads = await self._run_checked(reads), None
+            await self._read(reads)
+            ran = await self._run_checked(reads)
             if ran is None:
                 continue
+            reads = {}
             workspace, outcomes, writes = ran
             written_ms = self._database.clock.monotonic_ms()
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
             result = await commit(self._session, attempts, workspace, writes)
             if attempts.transactions is None and isinstance(result, PutResult) and len(self._keys) == 1:
-                reads = None if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.
+                reads = {} if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.
                 if result.done:
                     self._choose_pause(result, attempts.lost_races > 0, written_ms)
             if result.done:
@@ -187,7 +192,10 @@ class _Batch:
             await attempts.lose_race()
 
     async def _run_checked(self, reads: dict[Key, GetResult]) -> _Ran | None:
-        """Run the bodies. None: begin again. Guesses count only if a commit will check them, or a majority has them."""
+        """Run the bodies. None: begin again, with what is left in `reads`.
+
+        Guesses count only if a commit will check them, or a majority has them.
+        """
         attempts = self._attempts
         try:
             if not all(is_same_version(reads[key].context, seen) for key, seen in self._watched.items()):
@@ -195,6 +203,8 @@ class _Batch:
             workspace, outcomes = await self._run_with_pages(reads)
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
+                if workspace.missing_listings or not self._may_keep_reads():
+                    reads.clear()
                 return None
             writes = workspace.writes()
         except (WatchedKeyChanged, Failed, CallerError):
@@ -204,7 +214,13 @@ class _Batch:
             if writes or not attempts.has_guessed or await attempts.confirm(workspace.versions()):
                 return workspace, outcomes, writes
         attempts.stop_guessing()
+        reads.clear()
         return None
+
+    def _may_keep_reads(self) -> bool:
+        """For a run with more keys. At feature level 1, the commit would not check the keys that were only read."""
+        age_ms = self._database.clock.monotonic_ms() - self._read_ms
+        return self._attempts.transactions is not None and age_ms < _KEEP_READS_MS
 
     def _is_contended(self, key: Key) -> bool:
         """Then an attempt that does not reserve the key would probably be wasted."""
@@ -217,7 +233,9 @@ class _Batch:
             contended.clear()
         contended.update(dict.fromkeys(keys, self._database.clock.monotonic_ms()))
 
-    async def _read(self) -> dict[Key, GetResult]:
+    async def _read(self, reads: dict[Key, GetResult]) -> None:
+        """Add the keys that `reads` lacks."""
+
         async def read(key: Key) -> GetResult:
             found = await self._attempts.read(key, len(self._keys), self._is_contended(key))
             self._hold(size_of(found))
@@ -225,8 +243,11 @@ class _Batch:
                 raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
             return found
 
-        self._hold(-self._held_bytes)
-        return dict(zip(self._keys, await for_each(self._session, self._keys, read), strict=True))
+        if not reads:
+            self._read_ms = self._database.clock.monotonic_ms()
+            self._hold(-self._held_bytes)
+        keys = [key for key in self._keys if key not in reads]
+        reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
 
     async def _run_with_pages(self, reads: dict[Key, GetResult]) -> tuple[Workspace, list[Any]]:
         """Run the bodies on what was read, and again whenever they lack pages that this node has to fetch."""

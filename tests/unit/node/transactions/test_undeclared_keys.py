@@ -1,0 +1,43 @@
+"""A script that uses an undeclared key runs again with that key, and with the keys that were already read."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.messages import Read
+from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
+
+_SUM = """
+local sum = tonumber(redis.call('GET', KEYS[1]))
+for number = 1, tonumber(ARGV[1]) do redis.call('GET', 'b:' .. number) end
+sum = sum + redis.call('GET', 'c:y')
+if ARGV[2] == 'writes' then redis.call('SET', 'b:sum', sum) end
+return sum
+"""
+
+
+def test_each_key_is_read_once() -> None:
+    cluster = TransactionCluster(level=2)  # Without guesses, each read is a message.
+    client = cluster.client(1)
+    client.multi(TRANSFER)
+    cluster.world.run(2_000)
+    cluster.sent.clear()
+    assert client.call("EVAL", _SUM, 1, "b:x", 20, "writes") == 0
+    assert sum(isinstance(message, Read) for _, _, message in cluster.sent) == 20 + 3
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("kind", ["reads", "writes"])
+def test_a_write_between_two_runs_does_not_half_show(level: int, kind: str) -> None:
+    cluster = TransactionCluster(level=level)
+    client, other = cluster.client(1), cluster.client(2)
+    other.multi(TRANSFER)
+    cluster.world.run(2_000)
+    # Node 1 has to ask the other nodes for each key, which takes time.
+    cluster.nodes[1].transactions().guess = lambda key: None
+    client.send(("EVAL", _SUM, 1, "b:x", 40, kind))
+    cluster.world.run(10)
+    assert other.multi(TRANSFER) == [-6, 6]
+    assert not client.has_reply()
+    assert client.reply() == 0
+    assert client.call("GET", "b:sum") == (b"0" if kind == "writes" else None)
