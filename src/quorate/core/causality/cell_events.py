@@ -149,6 +149,8 @@ class CellEvent:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
+            if self._names_taken() and all(one.kind == TOMBSTONE for one in siblings):
+                siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]  # Cells cannot name the puts that were taken.
         values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
         clock = {**record.clock, self.actor: counter if values else self.counter}
         marks = self._marks(cells, values) if self.merges else []
@@ -182,9 +184,12 @@ class CellEvent:
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
         record = Record(self._record.clock, self._record.siblings)
         seen = context_of(record)
-        if self.taken and self.merges and self._rules.level >= NAMED_PUTS_LEVEL:
+        if self._names_taken():
             seen = replace(seen, ended=(*seen.ended, *self.taken))
         return update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
+
+    def _names_taken(self) -> bool:
+        return bool(self.taken) and self.merges and self._rules.level >= NAMED_PUTS_LEVEL
 
     def _keeps_from(self) -> int:
         """The HLC time from which on expired values stay in the record."""
