@@ -64,6 +64,9 @@ O, of which it may be one itself; and version 2 may be decided when at least k =
 Members that are not down are waited for beyond k, and newcomers always, since until then the plan can be aborted. A
 member that is down holds up no change of properties, as long as k others are there.
 
+*A region that becomes the first* (`Transition.fills_next_first`) is filled from the one that was, as A from O. It keeps
+the bucket already, so a member that is down is not waited for if a majority of A is filled.
+
 A member of O that has *stopped* for good (the operator's word, not an opinion) answers no read, so it counts as one
 that has confirmed. It is no source: what only stopped nodes have is lost, and the rule becomes min(o − W + 1, all that
 live), which is the same unless W ≤ the number of stopped ones. A replica whose copy was lost, and which is being
@@ -91,6 +94,7 @@ from typing import Literal
 
 import msgspec
 
+from quorate.core.buckets import majority
 from quorate.core.limits import REPLICAS_MAX
 from quorate.core.ring.joint import Change, JointPlacements, Scheme, scheme_of
 from quorate.core.ring.transition import Stage
@@ -189,7 +193,7 @@ def may_advance(
     unfilled: dict[int, bool] = {}
     partitions = 0
     for pair, count, concerned in _concerned(placements, quorums):
-        missing = _unfilled(pair, whole, spared, concerned)
+        missing = _awaited(placements, pair, whole, spared, concerned)
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
@@ -231,7 +235,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
             needed.update(dict.fromkeys(away, True))
         if not filled:
             whole = [number for number in pair[1] if number not in down]
-            needed.update(dict.fromkeys(_unfilled(pair, whole, spared, concerned), True))
+            needed.update(dict.fromkeys(_awaited(placements, pair, whole, spared, concerned), True))
     return sorted(needed)
 
 
@@ -266,6 +270,17 @@ def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterab
         changed = [quorum for quorum in alike if quorum.former is not None]
         for pair, count in (placements.pairs if changed else placements.changes)(scheme).items():
             yield pair, count, alike if pair[0] != pair[1] else changed
+
+
+def _awaited(
+    placements: JointPlacements, pair: Change, whole: Collection[int], spared: Collection[int], alike: Sequence[Quorum]
+) -> list[int]:
+    """As `_unfilled`. The next first region needs only a majority, because every command that takes reads one."""
+    if not placements.moves_only_turns(alike[0].scheme, pair):
+        return _unfilled(pair, whole, spared, alike)
+    missing = [number for number in pair[1] if number not in whole]
+    has_majority = len(pair[1]) - len(missing) >= majority(len(pair[1]))
+    return [number for number in missing if not (has_majority and number in spared)]
 
 
 def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]) -> list[int]:

@@ -205,16 +205,14 @@ class JointPlacements:
         """Every pair of replicas before and after → the number of partitions with it; none in a steady ring.
 
         Those of each region that keeps the buckets after the plan; one that is new is filled from where it was served
-        before. And of each that gives them up, and whose clients another one serves from then on. What a region has
-        that leaves as a whole, the others have as well, or its members hand it over.
+        before. And of each that gives them up, with the first region after the plan. What another region has that
+        leaves as a whole, the others have as well, or its members hand it over.
         """
         found = self._pairs.get(scheme)
         if found is None:
             found = self._pairs[scheme] = {}
             of_before, of_after = counts_of(scheme)
-            regions = [*self._kept_after(scheme), *self._giving_up(scheme), *self._copying(scheme)[1]]
-            for region in regions if self.transition else []:
-                before_lists, after_lists = self._copy_lists(scheme, region) or self._served(scheme, region)
+            for before_lists, after_lists in self._filled(scheme) if self.transition else []:
                 placed = Counter(
                     (before_lists.replicas(partition, of_before), after_lists.replicas(partition, of_after))
                     for partition in range(self.ring.partitions)
@@ -223,6 +221,13 @@ class JointPlacements:
                     pair = tuple(sorted(before)), tuple(sorted(after))
                     found[pair] = found.get(pair, 0) + count
         return found
+
+    def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
+        """The lists behind `pairs`."""
+        kept = self._kept_after(scheme)
+        found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
+        found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
+        return found + [lists for one in self._copying(scheme)[1] if (lists := self._copy_lists(scheme, one))]
 
     def _copying(self, scheme: Scheme) -> tuple[list[str], list[str]]:
         """The regions with non-voting copies, before and after."""
@@ -246,6 +251,10 @@ class JointPlacements:
         return regions[:1] if kept & TOGETHER else regions
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
+        """The regions that the first region after the plan is filled from, besides its own."""
+        return [*self._dropping(scheme), *self._giving_up_turns(scheme)]
+
+    def _dropping(self, scheme: Scheme) -> list[str]:
         """The regions that keep these buckets before the plan, and stay without them: only those that fill no other."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
@@ -253,6 +262,30 @@ class JointPlacements:
         kept_before, kept_after = self._before.keeping(n_before, before), self._after.keeping(n_after, after)
         filling = [region if region in kept_before else kept_before[0] for region in kept_after]
         return [region for region in kept_before if region not in filling and self._after.has(region)]
+
+    def _giving_up_turns(self, scheme: Scheme) -> list[str]:
+        """The first region before the plan, if only `Transition.fills_next_first` makes it a source."""
+        if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
+            return []
+        first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
+        return [] if first in self._dropping(scheme) else [first]
+
+    def moves_only_turns(self, scheme: Scheme, pair: Change) -> bool:
+        """True if `pair` leads from the first region to the next first, whose replicas hold the partition already."""
+        regions = self._giving_up_turns(scheme)
+        if not regions:
+            return False
+        return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
+
+    def changes_first(self, scheme: Scheme) -> bool:
+        """True if a region that keeps these buckets becomes their first, and the present first one has not stopped."""
+        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
+        if self.transition is None or (before | after) & TOGETHER:
+            return False
+        first, *others = self._before.keeping(n_before, before)
+        members = [one.number for one in self.transition.before.members if one.region == first]
+        has_stopped = all(number in self.transition.stopped for number in members)
+        return self._after.keeping(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
         """Those pairs that differ."""

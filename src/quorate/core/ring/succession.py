@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from quorate.core.buckets import DEFAULTS, FOLLOW, BucketTable, copies_for
 from quorate.core.errors import CallerError
 from quorate.core.ring.advance import Quorum
+from quorate.core.ring.joint import JointPlacements
 from quorate.core.ring.metadata import ClusterMetadata, quorums
 from quorate.core.ring.plan import PLAN_ID_DIGITS, Plan, plan_force, start
 from quorate.core.ring.region_changes import check_quorums, is_renaming, with_deciding_region
@@ -32,6 +33,7 @@ from quorate.core.ring.regions import check_regions, members_by_region
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import abort, begin, connecting, next_stage, side_of, steady_ring
 from quorate.core.ring.workers import by_host
+from quorate.core.turns import TURNS_LEVEL
 
 UNDER_WAY = "n, r and w cannot be changed while plan"
 """How a refusal begins that only has to do with the moment."""
@@ -82,8 +84,24 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
     check_regions(begun.ring.members)  # Those of both sides share the bits of a scheme.
     check_quorums(begun)
-    ring = connecting(start(present.ring, plan, staged=_has_sides(begun)))
-    return replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
+    ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
+    return _filling_next_first(
+        replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
+    )
+
+
+def _changes_first(begun: ClusterMetadata) -> bool:
+    """True if the plan moves the turns of commands that take data to another region."""
+    placements = JointPlacements(begun.ring)
+    return begun.level >= TURNS_LEVEL and any(placements.changes_first(one.scheme) for one in quorums(begun))
+
+
+def _filling_next_first(begun: ClusterMetadata) -> ClusterMetadata:
+    """The plan itself stores this rule, so that raising the feature level cannot change a plan under way."""
+    transition = begun.ring.transition
+    if transition is None or not _changes_first(begun):
+        return begun
+    return replace(begun, ring=replace(begun.ring, transition=replace(transition, fills_next_first=True)))
 
 
 def _has_sides(metadata: ClusterMetadata) -> bool:
@@ -156,7 +174,7 @@ def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])
-    return replace(present, ring=begun, buckets=buckets, former=former)
+    return _filling_next_first(replace(present, ring=begun, buckets=buckets, former=former))
 
 
 def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:

@@ -72,6 +72,9 @@ class Transition(msgspec.Struct, frozen=True):
     stopped: Numbers = []
     """Members of the side before of which the operator says that they have stopped for good, and that what only they
     hold is given up. They answer nobody, so nobody waits for them."""
+    fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
+    """A region that becomes the first one of a bucket is filled from the one that was, which alone is sure to know
+    what was taken (`node.serving.first_region`). From feature level 3, and not encoded otherwise."""
 
     @property
     def reads_before(self) -> bool:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import product
 from typing import Any
 
 import pytest
 
-from quorate.core.messages import TurnAsk, Write
+from quorate.core.messages import FarWrite, Message, TurnAsk, Write
+from quorate.core.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.node.serving.test_turns import hold_back, send
@@ -49,6 +52,14 @@ class Regions(Cluster):
             self.world.at(delay_ms, lambda at=place, to=node, one=line: sessions.update({at: send(self, to, one)}))
         self.world.run(max(delay_ms for delay_ms, _, _ in sent) + 5_000)
         return [sessions[place].replies()[0] for place in range(len(sent))]
+
+    def remove_first(self, stopped: bool = False) -> list[str]:
+        """Begin the plan, unless something blocks it. Returns the obstacles."""
+        change, node = MembershipChange("leave", region="eu", stopped=stopped), self.nodes[US[0]]
+        plan = self._call(partial(node.plan, change)).document
+        if not plan["blocked"]:
+            assert isinstance(self._call(partial(node.commit, change, plan["id"])), Admin)
+        return plan["blocked"]
 
 
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
@@ -169,6 +180,72 @@ def test_takes_stay_exclusive_while_another_region_becomes_the_first() -> None:
     assert cluster.nodes[1].view.bucket(b"b").placements[0].first_sides[0][0] in US
     left = set(cluster.call(2, on_key("SMEMBERS @")))
     assert not left & set(found) and len(left) + len(found) + sum("UNKNOWN" in str(one) for one in replies) >= 40
+
+
+class LaggingRegions(Regions):
+    """While `lags`, no write reaches `us` from another region, unless a plan copies it."""
+
+    lags = False
+
+    def transmit(self, sender: int, target: int, message: Message) -> None:
+        if not (self.lags and target in US and sender not in US and isinstance(message, (FarWrite, Write))):
+            super().transmit(sender, target, message)
+
+
+@pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
+@pytest.mark.parametrize("taker", [EU[0], AP[0]])
+def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(before: str, after: str, taker: int) -> None:
+    cluster = LaggingRegions(*before.split())
+    cluster.until_steady()
+    cluster.call(1, on_key("SET @ a; wait 500; PING"))
+    cluster.lags = True
+    assert cluster.call(taker, on_key("GETDEL @")) == b"a"
+    if taker in AP:  # One dead node of the next first region must not hold up the plan.
+        cluster.kill(US[-1])
+        cluster.world.run(1_000)
+    if after == "leave eu":
+        assert not cluster.remove_first()
+    else:
+        cluster.call(2, f"KV.BUCKET b {after}")
+    cluster.run_until(lambda: all(cluster.stage(node) is None for node in US[:-1]), "the plan ends")
+    assert not set(EU) & set(cluster.nodes[2].view.bucket(b"b").placements[0].keepers)
+    assert cluster.call(2, on_key("GETDEL @")) is None
+
+
+def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> None:
+    cluster = Regions()
+    for node in EU:
+        cluster.kill(node)
+    cluster.world.run(3_000)
+    assert "--stopped" in str(cluster.remove_first())
+    assert not cluster.remove_first(stopped=True)
+    cluster.until_steady()
+    assert cluster.call(3, on_key("SET @ a; GETDEL @")) == b"a"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
+def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
+    """The increment comes between the steps of the move, or in the same write as GETDEL."""
+    cluster = Cluster(f"conflicts={conflicts}", "strict=true")
+    outcomes = set()
+    for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key("INCRBY @ 5; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        send(cluster, cluster.first, on_key("INCRBY @ 0"))
+        taker = send(cluster, cluster.first, on_key(take))
+        cluster.world.run(later_ms)
+        send(cluster, cluster.first, on_key("INCR @"))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        moved, left = [cluster.call(cluster.first, on_key(f"GET {key}")) for key in ("@to", "@")]
+        outcomes.add((int(moved if "@to" in take else taker.replies()[0]) >= 100, int(left or 0)))
+    assert (True, 1) in outcomes and not any(was_taken and left >= 100 for was_taken, left in outcomes), outcomes
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
