@@ -19,8 +19,8 @@ class KeptLifetime(NamedTuple):
     expiry_ms: int = -1
     """As `own_expiry_ms` gives it."""
 
-    def changed(self, now_ms: int) -> KeptLifetime:
-        return self._replace(changes=next_change(self.origin, self.changes, now_ms))
+    def changed(self, now_ms: int, expiry_ms: int) -> KeptLifetime:
+        return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms))
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
         """Of a new value that has this expiry."""

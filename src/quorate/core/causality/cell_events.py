@@ -169,7 +169,7 @@ class CellEvent:
         """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
         and may have been prolonged."""
         kept = self.kept if self.merges else NOTHING_KEPT
-        kept = kept.changed(self.now_ms) if self.sets_lifetime else kept
+        kept = kept.changed(self.now_ms, self.expiry_ms) if self.sets_lifetime else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
@@ -232,7 +232,8 @@ class CellEvent:
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_lifetime:
-            return with_lifetime(string, max(expiry_ms, self.now_ms) if expiry_ms else 0, now_ms=self.now_ms)
+            expiry_ms = max(expiry_ms, self.now_ms) if expiry_ms else 0
+            return with_lifetime(string, expiry_ms, now_ms=self.now_ms, level=self._rules.level)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
             return with_lifetime(string, expiry_ms, own=False)  # The bucket's `ttl` is new, or shorter now.

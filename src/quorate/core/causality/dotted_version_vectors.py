@@ -54,6 +54,7 @@ from quorate.core.record_types import BLIND
 
 NAMED_PUTS_LEVEL: Final = 3
 """The feature level from which takers and second rounds use `name_of_put`."""
+_COUNTS_BY_EXPIRY_LEVEL: Final = 3
 _NAME_BITS: Final = 40
 _NAME_PREFIX: Final = 0x7A11ED
 
@@ -127,7 +128,7 @@ def _merge(left: Record, right: Record) -> Record:
 
 
 def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
-    """One of two siblings with one dot: the one whose lifetime was changed more often, then the one that lives longer.
+    """One of two siblings with one dot: the one with the higher count (`next_change`), then the one that lives longer.
 
     In all else they are equal, unless a store was brought back from a copy behind our back; then both sides must at
     least choose alike, or repair would never come to an end."""
@@ -149,7 +150,7 @@ def _content(sibling: Sibling) -> tuple[int, bytes, str, tuple[int, bool, int], 
 
 
 def _lifetime(sibling: Sibling) -> tuple[int, bool, int]:
-    """Of several lifetimes of one value the greatest counts. The kind says how often each was changed."""
+    """Of several lifetimes of one value the greatest counts. The kind has the count of its changes."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
 
@@ -239,7 +240,9 @@ def is_derived(operation: int) -> bool:
     return operation >> _NAME_BITS == _NAME_PREFIX
 
 
-def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool = False) -> Record:
+def change_lifetime(
+    record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool = False, level: int = 1
+) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
     Never before `now_ms`: an older copy, without this change, may have been written until now
@@ -247,7 +250,7 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl:
     """
     expiry_ms = max(expiry_ms, now_ms) if expiry_ms else 0
     siblings = [
-        with_lifetime(sibling, expiry_ms, now_ms=now_ms)
+        with_lifetime(sibling, expiry_ms, now_ms=now_ms, level=level)
         if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
         else sibling
         for sibling in record.siblings
@@ -276,11 +279,13 @@ def as_blind(kind: int) -> int:
     return (kind or LIFETIME_CHANGED) + BLIND
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True, now_ms: int = 0) -> Sibling:
+def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True, now_ms: int = 0, level: int = 1) -> Sibling:
     """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
     blind, changes = sibling.kind & BLIND, sibling.kind // LIFETIME_CHANGED
     if own:
-        kind = max(changes, next_change(sibling.origin, changes, now_ms)) * LIFETIME_CHANGED + blind
+        # Older nodes only count, so their changes would lose to shorter ones.
+        after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
+        kind = max(changes, after) * LIFETIME_CHANGED + blind
     else:
         kind = min(sibling.kind + BY_BUCKET, (changes + 1) * LIFETIME_CHANGED - BY_BUCKET + blind)
     return Sibling(

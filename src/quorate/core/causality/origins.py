@@ -32,6 +32,8 @@ Origin = tuple[int, ...]
 _CHANGES_MAX: Final = KIND_MAX // LIFETIME_CHANGED - 1
 _PER_MS: Final = 1_024
 """Cells do not count the changes of their lifetime, so the time of a change serves as its count, in these units."""
+_NEVER_MS: Final = 1 << 43
+"""Stands for no expiry in a count. Later expiries count as the millisecond before."""
 
 
 class Version(NamedTuple):
@@ -49,10 +51,17 @@ def origin_of(value: Sibling) -> Origin:
     return value.origin or (value.actor, end_of_block(value.counter))
 
 
-def next_change(origin: Origin, changes: int, now_ms: int) -> int:
-    """The count of a lifetime after one more change."""
-    counts_by_time = bool(origin) and not origin[0]
-    return min(max(changes + 1, now_ms * _PER_MS if counts_by_time else 0), _CHANGES_MAX)
+def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int = -1) -> int:
+    """The count of a lifetime after one more change.
+
+    With the new `expiry_ms` (0: never), the count jumps to at least that time. So of two sides that prolong a value,
+    the one with the later expiry wins, however often the other has done so.
+    """
+    if origin and not origin[0]:
+        least_ms = now_ms
+    else:
+        least_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
+    return min(max(changes + 1, least_ms * _PER_MS), _CHANGES_MAX)
 
 
 def versions_in(record: Record) -> Iterator[Version]:

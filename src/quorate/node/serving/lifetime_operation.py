@@ -126,7 +126,8 @@ class LifetimeOperation:
             self._result = LifetimeResult(result.siblings, result.collection)
             self._change_cells()
             return
-        changed = change_lifetime(record, self._request.expiry_ms, coordinator.ports.clock.wall_ms(), bucket.ttl_ms > 0)
+        now_ms, level = coordinator.ports.clock.wall_ms(), coordinator.view.level
+        changed = change_lifetime(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0, level)
         if not self._cells_done:
             self._result = LifetimeResult(result.siblings, result.collection)
         if changed is record:

@@ -348,3 +348,21 @@ def test_a_sketch_does_not_revive_elements_whose_delete_its_coordinator_has_miss
     assert cluster.call(cluster.first, "PFADD b:k c; PFCOUNT b:k") == count
     assert cluster.call(cluster.first, "TTL b:k") == ttl
     assert cluster.counter("cell_writes_in_two_rounds") == 1
+
+
+@pytest.mark.parametrize(
+    ("once", "often", "seconds"),
+    [
+        ("EXPIRE b:k 7200", "EXPIRE b:k 600; EXPIRE b:k 700; GETEX b:k EX 800", 7200),
+        ("PERSIST b:k", "EXPIRE b:k 600; EXPIRE b:k 1", -1),
+        ("EXPIRE b:k 7200", "EXPIRE b:k 600; APPEND b:k x; EXPIRE b:k 700", 7200),
+        ("EXPIRE b:k 600", "EXPIRE b:k 700; EXPIRE b:k 7200", 7200),
+    ],
+)
+def test_a_longer_lifetime_wins_over_many_shorter_ones(once: str, often: str, seconds: int) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "SET b:k v EX 300")
+    cluster.on_both_sides(once, often)
+    assert seconds - 30 * (seconds > 0) <= cluster.call(cluster.second, "TTL b:k") <= seconds
+    cluster.call(cluster.second, "EXPIRE b:k 50")
+    assert 40 < cluster.call(cluster.first, "TTL b:k") <= 50
