@@ -12,7 +12,8 @@ from redis.asyncio import Redis as AsyncRedis
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 
-from tests.integration.test_resp_clients import PROTOCOLS, RunningCluster
+from tests.integration.test_resp_clients import NODES, PROTOCOLS, RunningCluster
+from tests.patience import make_patient
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -20,8 +21,11 @@ pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster]:
     running = RunningCluster(tmp_path_factory.mktemp("messages") / "data")
-    yield running
-    running.stop()
+    try:
+        make_patient(running.port(number) for number in range(1, NODES + 1))
+        yield running
+    finally:
+        running.stop()
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -39,7 +39,7 @@ class Node:
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     path = tmp_path_factory.mktemp("blocked")
-    cluster = Cluster(plan_on_free_ports(path / "data", nodes=1, partitions=16, engine="memory"))
+    cluster = Cluster(plan_on_free_ports(path / "data", nodes=1, partitions=16, engine="memory"), patient=True)
     authority = Authority(path / "ca.pem")
     authority.issue(path / "node.pem", HOST)
     cluster.node(1)._command += ["--tls-certificate", str(path / "node.pem"), "--tls-optional"]

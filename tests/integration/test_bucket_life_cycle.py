@@ -34,7 +34,7 @@ def rows(path: Path, *pairs: tuple[str, int]) -> Path:
 
 
 def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, patient=True)
     with Link(cluster.address()) as link:
 
         def prices() -> list[int | None]:
@@ -79,7 +79,7 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
 def test_a_client_cannot_displace_a_count_during_a_merge(
     make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, patient=True)
     with Link(cluster.address()) as link:
         link.command("KV.BUCKET", "ids", "conflicts=none")
         link.command("INCRBY", "ids:next", 5_000)

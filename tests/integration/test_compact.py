@@ -17,7 +17,7 @@ def disk_bytes(cluster: Cluster) -> int:
 
 
 def test_it_frees_the_space_of_deleted_values_and_keeps_the_rest(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, patient=True)
     kept = os.urandom(1_000)
     with Link(cluster.address(1)) as link:
         link.command("SET", "b:kept", kept)

@@ -146,7 +146,7 @@ def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_
 
 @pytest.mark.slow
 def test_a_loaded_table_reuses_no_position_of_its_stream(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster = make_cluster(2)
+    cluster = make_cluster(2, patient=True)
     client = _SESSION.client("dynamodb", **options(cluster))
     old = client.create_table(**definition(**stream()))["TableDescription"]["LatestStreamArn"]
     bucket, backups, export = "dynamodb.things", str(tmp_path / "backups"), str(tmp_path / "things.jsonl")

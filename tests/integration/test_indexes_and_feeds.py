@@ -46,7 +46,7 @@ def built_everywhere(cluster: Cluster) -> bool:
 
 
 def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, patient=True)
     with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
         users = client.bucket("users")
         users.put("ada", {"age": 36, "address": {"city": "London"}})

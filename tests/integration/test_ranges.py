@@ -19,7 +19,7 @@ EVENTS = 2_500
 
 
 def test_a_range_is_whole_while_a_node_is_down(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, patient=True)
 
     async def write(numbers: range) -> None:
         async with quorate.aio.connect(cluster.addresses, timeout_ms=10_000) as db:
