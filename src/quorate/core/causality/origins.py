@@ -57,10 +57,9 @@ def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int = -1) 
     With the new `expiry_ms` (0: never), the count jumps to at least that time. So of two sides that prolong a value,
     the one with the later expiry wins, however often the other has done so.
     """
-    if origin and not origin[0]:
-        least_ms = now_ms
-    else:
-        least_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
+    counts_by_time = bool(origin) and not origin[0]
+    ends_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
+    least_ms = now_ms if counts_by_time else ends_ms
     return min(max(changes + 1, least_ms * _PER_MS), _CHANGES_MAX)
 
 
