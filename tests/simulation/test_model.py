@@ -186,6 +186,27 @@ STORIES = {
         ["[]"],
         ["[(['b'], 'set', 0)]"],
     ),
+    "an EXPIRE of the next generation need not revive the last one": (
+        "siblings",
+        [
+            *("1 1-2: SADD a → 1", "2 3-3 eu: PEXPIRE 10 → 1", "2 20-21 us: SADD b → 1", "2 22-22 us: SCARD → 2"),
+            *("2 30-31 us: SCARD → 1", "2 40-40 us: PEXPIRE 100 → 1", "3 50-51: KV.GET"),
+        ],
+        ["[(['b'], 'set', 140)]"],
+        ["[]", "[(['a'], 'set', 140)]"],
+    ),
+    "the removal of the last member is a delete under last-write-wins": (
+        "lww",
+        ["1 1-2: SADD a → 1", "2 3-3 eu: SET v → 'OK'", "2 5-6 us: SREM a → 1", "3 7-8: GET"],
+        ["'v'", "None"],
+        ["'a'"],
+    ),
+    "the removal of the last member spares a concurrent sibling": (
+        "siblings",
+        ["1 1-2: SADD a → 1", "2 3-3 eu: SET v → 'OK'", "2 5-6 us: SREM a → 1", "3 7-8: GET"],
+        ["'v'"],
+        ["None"],
+    ),
     "an APPEND does not undo a concurrent EXPIRE": (
         "lww",
         ["1 1-2: SET a → 'OK'", "2 3-3 eu: PEXPIRE 100 → 1", "2 5-6 us: APPEND b → 2", "3 7-8: KV.GET"],

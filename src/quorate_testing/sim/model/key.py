@@ -132,6 +132,10 @@ class Key:
             gone = [fact for fact in gone if not self._is_recent_command(fact)]  # An unseen value may have got it.
         self._remove(gone)
         self.lifetime = None
+        self._overrule_unseen()
+
+    def _overrule_unseen(self) -> None:
+        """Under last-write-wins, a write that replaces or empties the key may beat concurrent strings."""
         if self._step.conflicts == "lww" and self._step.unseen and not self.choose.maybe():
             self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
 
@@ -178,6 +182,8 @@ class Key:
         lifetimes = [fact for fact in self.live if fact.type == LIFETIME]
         if len(lifetimes) == len(self.live):
             self._remove(lifetimes)
+            if self.type:
+                self._overrule_unseen()
         elif not self.type:
             self._remove(lifetimes)
             self.begin(None, CREATED)
@@ -190,6 +196,10 @@ class Key:
 
     def _replace_lifetime(self, end: Moment, own: bool, rank: int) -> None:
         since = min([one.since for one in lifetimes_in(self.live)], default=LONG_AGO)
+        first_write = min([fact.at for fact in self.live], default=LONG_AGO)
+        ended = [one for one in lifetimes_in(self.all) if since.surely_before(one.end) and one.end <= first_write]
+        if ended and not self.choose.maybe():
+            since = first_write  # Its writer had missed the expiry, and began the next generation unawares.
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
         self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin, frozenset(fact.write for fact in self.live)))
