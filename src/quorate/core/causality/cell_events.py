@@ -14,6 +14,7 @@ from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
     context_of,
+    latest_of,
     own_expiry_ms,
     update,
     with_lifetime,
@@ -107,7 +108,7 @@ class CellEvent:
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
         self.taken: list[int] = []
-        """The puts whose values the event hands to a client (`name_of_put`)."""
+        """The puts whose values the event hands to a client (`name_of_put`), or that what it clears had ended."""
         self.cleared = False
         """Everything was removed."""
         if not found.lives:
@@ -138,6 +139,8 @@ class CellEvent:
     def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
         """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
+        if self.cleared and cells:
+            self.taken += [put for one in record.siblings for put in one.ended if put not in self.taken]
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
         if not self.own and self.restarts_ttl:
             self.expiry_ms = self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
@@ -149,8 +152,8 @@ class CellEvent:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
-            if self._names_taken() and all(one.kind == TOMBSTONE for one in siblings):
-                siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]  # Cells cannot name the puts that were taken.
+            if self.names_taken():
+                siblings = self._naming_taken(siblings)
         values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
         clock = {**record.clock, self.actor: counter if values else self.counter}
         marks = self._marks(cells, values) if self.merges else []
@@ -184,11 +187,17 @@ class CellEvent:
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
         record = Record(self._record.clock, self._record.siblings)
         seen = context_of(record)
-        if self._names_taken():
+        if self.names_taken():
             seen = replace(seen, ended=(*seen.ended, *self.taken))
         return update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
 
-    def _names_taken(self) -> bool:
+    def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
+        """Cells cannot name the puts that were taken. A tombstone beside a value could beat it, so the value does."""
+        if all(one.kind == TOMBSTONE for one in siblings):
+            return [self._new_sibling(b"", "", TOMBSTONE, 0)]
+        return [replace(one, ended=latest_of((*one.ended, *self.taken))) for one in siblings]
+
+    def names_taken(self) -> bool:
         return bool(self.taken) and self.merges and self._rules.level >= NAMED_PUTS_LEVEL
 
     def _keeps_from(self) -> int:

@@ -143,7 +143,7 @@ class CellWrite:
             return rehearsed
         if CLAIM_SOURCE <= changes[0].action <= RELEASE:
             return [1]  # It has only waited for earlier writes.
-        if changes[0].action != CLEAR:
+        if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_LIFETIME:
             return self._apply_keeping_lifetime(changes[:-1])
@@ -431,6 +431,7 @@ class CellWrite:
         kept = [cell for cell in cells if not covers(clock, *cell.dot)]
         marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
         if not strings and not gone and not marks:
+            self._note_taken(context.ended)
             return 0
         if not event.merges and (gone or marks):
             raise CallerError("the bucket or the feature level has changed since the key was read")
@@ -448,6 +449,13 @@ class CellWrite:
         if name == read.COUNTER and not self._siblings and not read.has_names(self._now()):
             self._clear()
         return 1
+
+    def _note_taken(self, puts: tuple[int, ...]) -> None:
+        """Another write has replaced their values, but a second round could still bring those back."""
+        event = self.event
+        if event.found.lives or not holds_values(self._record):  # An expired value may have been prolonged elsewhere.
+            event.taken += puts
+            self.changed |= bool(puts) and event.names_taken()
 
     def _marks_of_continued(self, name: bytes, cells: list[Cell], context: Context) -> list[Mark]:
         """Marks for the runs among `cells` that have grown since they were read."""

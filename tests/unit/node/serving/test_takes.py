@@ -275,3 +275,46 @@ def test_the_second_round_of_a_put_does_not_bring_back_a_taken_value(conflicts: 
         assert put.replies() == [b"OK"] and (was_taken or is_left or may_be_replaced), delay_ms
         outcomes.add(was_taken)
     assert True in outcomes and cluster.counter("puts_in_two_rounds")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("third", "wanted"), [("SET @ new", [b"new"]), ("DEL @", []), ("SUNIONSTORE @ @set", [])])
+def test_a_moved_put_does_not_return_if_a_third_write_has_replaced_it(
+    conflicts: str, third: str, wanted: list[bytes]
+) -> None:
+    """The third write comes between the steps of the move, which then has nothing to remove."""
+    cluster = Cluster(f"conflicts={conflicts}", "strict=true")
+    cluster.call(cluster.first, on_key("SADD @set a"))
+    outcomes = []
+    for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key("SET @ old; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        send(cluster, cluster.first, on_key("RENAME @ @to"))
+        cluster.world.run(later_ms)
+        send(cluster, cluster.first, on_key(third))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        cluster.call(cluster.first, on_key("SREM @ a"))  # A set would hide the value.
+        moved, left = [
+            [row[0] for row in cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1]] for key in ("@to", "@")
+        ]
+        outcomes.append((b"100" in moved, left))
+    assert all(left == wanted for was_moved, left in outcomes if was_moved), outcomes
+    assert cluster.counter("puts_in_two_rounds")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("size", [3, 600, 1_500])
+def test_a_collection_of_any_size_replaces_a_key_that_names_a_taken_put(conflicts: str, size: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    members = " ".join(f"m{number}" for number in range(size))
+    cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))
+    assert cluster.call(cluster.first, on_key("SUNIONSTORE @ @set")) == size
+    assert cluster.call(cluster.second, on_key("SADD @ more; SCARD @")) == size + 1
+    assert cluster.call(cluster.second, on_key("RENAME @ @to; EXISTS @")) == 0
+    assert cluster.call(cluster.first, on_key("SCARD @to")) == size + 1
