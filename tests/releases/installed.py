@@ -33,6 +33,7 @@ RELEASES = [
     Release("f4cb35e", rolling=False),
     Release("ec8aa74"),
     Release("29def68e"),
+    Release("a61d8466"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
