@@ -241,7 +241,6 @@ class CellEvent:
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_lifetime:
-            expiry_ms = max(expiry_ms, self.now_ms) if expiry_ms else 0
             return with_lifetime(string, expiry_ms, now_ms=self.now_ms, level=self._rules.level)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:

@@ -34,7 +34,7 @@ from quorate.core.causality.hybrid_logical_clock import TIME_MAX
 from quorate.core.causality.origins import next_change, with_latest_lifetimes
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
-from quorate.core.limits import ENDED_MAX
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX
 from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
     BY_BUCKET,
@@ -245,10 +245,8 @@ def change_lifetime(
 ) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
-    Never before `now_ms`: an older copy, without this change, may have been written until now
-    (`core.tombstone_collection`). The same object if there is nothing to change.
+    The same object if there is nothing to change.
     """
-    expiry_ms = max(expiry_ms, now_ms) if expiry_ms else 0
     siblings = [
         with_lifetime(sibling, expiry_ms, now_ms=now_ms, level=level)
         if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
@@ -283,6 +281,8 @@ def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True, now_ms: in
     """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
     blind, changes = sibling.kind & BLIND, sibling.kind // LIFETIME_CHANGED
     if own:
+        if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
+            expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
         # Older nodes only count, so their changes would lose to shorter ones.
         after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
         kind = max(changes, after) * LIFETIME_CHANGED + blind

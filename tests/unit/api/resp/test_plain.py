@@ -352,7 +352,6 @@ def test_getex_answers_the_value_and_changes_its_lifetime() -> None:
     assert "exclude each other" in session.error("GETEX", "k", "EX", 1, "PERSIST")
     assert "unknown option" in session.error("GETEX", "k", "KEEPTTL")
     assert session.call("GETEX", "k", "EXAT", 1) == b"v"
-    session.clock.wall += 1
     assert session.call("GET", "k") is None, "as in Redis, a time that has passed ends the value"
 
 

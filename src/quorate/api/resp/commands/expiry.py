@@ -51,10 +51,10 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
 
 
-def expiry_of(options: dict[bytes, Any], now_ms: int) -> int:
-    """The Unix milliseconds that EXAT or PXAT ask for, or 0. A time in the past counts as the next millisecond."""
+def expiry_of(options: dict[bytes, Any]) -> int:
+    """The Unix milliseconds that EXAT or PXAT ask for, or 0."""
     expiry_ms: int = options.get(b"PXAT", 0) or 1000 * options.get(b"EXAT", 0)
-    return max(expiry_ms, now_ms + 1) if expiry_ms else 0
+    return expiry_ms
 
 
 def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
@@ -103,7 +103,7 @@ async def getex(call: Call, arguments: list[bytes]) -> bytes:
     ttl_ms, key = ttl_of(options, now_ms), call.key(arguments[1])
     if ttl_ms == BUCKET:
         return replies.optional(await strings.get(call, key), call.resp3)
-    expiry_ms = expiry_of(options, now_ms) or expiry_after(ttl_ms, now_ms)
+    expiry_ms = expiry_of(options) or expiry_after(ttl_ms, now_ms)
     return replies.optional(await expiry.get_and_change(call, key, expiry_ms), call.resp3)
 
 

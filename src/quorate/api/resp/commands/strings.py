@@ -52,8 +52,7 @@ def _digest(value: bytes | None) -> bytes | None:
 async def set_(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
     options = parse_options(arguments, 3, _SET_OPTIONS)
-    now_ms = call.now_ms()
-    ttl_ms, expiry_ms = ttl_of(options, now_ms), expiry_of(options, now_ms)
+    ttl_ms, expiry_ms = ttl_of(options, call.now_ms()), expiry_of(options)
     given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} exclude each other")
