@@ -68,6 +68,11 @@ def test_the_search_revisits_a_guess_that_is_read_many_rounds_later() -> None:
     assert run(36_701_188, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_a_rebuilt_region_is_lost_only_after_the_others_have_dropped_its_keys() -> None:
+    assert run(38_000_301, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

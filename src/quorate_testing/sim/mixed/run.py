@@ -257,18 +257,22 @@ class MixedSimulation:
             and not self._lost_region
             and (act := self._act(f"l{number}", "lost region", 0.4))
         ):
-            self._settle(decided_too=True)
-            self._backups.clear()  # They would bring back what is lost now.
-            self._lost_region = act.rng.choice(regions)
-            self._operator.lose_region(self._lost_region)
-            self._settle()
-            self._used("lost region")
-            for subject in self._subjects:
-                if subject.bucket.regions == (self._lost_region,):
-                    lost = Operation(
-                        (("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost"
-                    )
-                    subject.history.append(lost)
+            self._lose_region(act.rng.choice(regions))
+
+    def _lose_region(self, region: str) -> None:
+        lost = [subject for subject in self._subjects if subject.bucket.regions == (region,)]
+        self._settle(decided_too=True)
+        # Backups, and copies that other regions held while this one was rebuilt, would bring back what is lost now.
+        self._backups.clear()
+        self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas keep their copies")
+        self._lost_region = region
+        self._operator.lose_region(region)
+        self._settle()
+        self._used("lost region")
+        for subject in lost:
+            subject.history.append(
+                Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
+            )
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""
@@ -521,6 +525,13 @@ class MixedSimulation:
         key = self.cluster.locate(*name)
         stored = [self.cluster.stored(number, key) for number in self.cluster.rings.homes(key)]
         return len({one and unpack(key, one)[2] for one in stored}) == 1
+
+    def _is_only_on_replicas(self, subject: Subject) -> bool:
+        cluster = self.cluster
+        key = cluster.locate(subject.bucket.name.encode(), subject.tag.encode())
+        return all(
+            number in cluster.rings.homes(key) or not cluster.stored(number, key) for number in cluster.present()
+        )
 
 
 def _report(subject: Subject, verdict: Verdict) -> str:
