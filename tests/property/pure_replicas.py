@@ -171,7 +171,8 @@ class PureReplicas:
         read = source.disk
         if read.record is None:
             return
-        changed = change_lifetime(read.record, expiry_ms, BIRTH_MS)
+        # The judge ranks changes by their count, as level 2 does.
+        changed = change_lifetime(read.record, expiry_ms, BIRTH_MS, bucket_has_ttl=False, level=2)
         changes = {
             (sibling.operation - 1, 1 + max(self._changes(read, sibling.operation - 1)), expiry_ms)
             for sibling in read.record.siblings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.core.causality.dotted_version_vectors import with_lifetime
 from quorate.core.causality.version_vectors import BLOCK
-from quorate.core.record import Record
+from quorate.core.record import Record, Sibling
 from quorate_testing.sim.checkers import check_nothing_written_again
 from quorate_testing.sim.history import History, LifetimeEntry
 from quorate_testing.sim.keeper import check_lifetimes
@@ -17,8 +17,13 @@ def history(expiry_ms: int, change: int) -> History:
     return History(lifetimes=[LifetimeEntry(KEY, 5, expiry_ms, {(A, 1): change})])
 
 
+def changed_to(value: Sibling, expiry_ms: int) -> Sibling:
+    """At level 2, each change counts as one."""
+    return with_lifetime(value, expiry_ms, now_ms=0, level=2)
+
+
 def test_a_change_stands_as_long_as_its_value() -> None:
-    changed = record({A: 1}, with_lifetime(FIRST.siblings[0], 700))
+    changed = record({A: 1}, changed_to(FIRST.siblings[0], 700))
     assert check_lifetimes(history(700, 1), KEY, changed) == []
     assert checks(check_lifetimes(history(700, 1), KEY, FIRST)) == ["life"]
     assert check_lifetimes(history(700, 1), KEY, AGAIN) == [], "the value has been replaced"
@@ -26,8 +31,8 @@ def test_a_change_stands_as_long_as_its_value() -> None:
 
 
 def test_a_later_change_counts_and_of_two_at_once_the_longer_lifetime() -> None:
-    once = with_lifetime(FIRST.siblings[0], 700)
-    for standing in (with_lifetime(once, 100), with_lifetime(FIRST.siblings[0], 900), with_lifetime(once, 0)):
+    once = changed_to(FIRST.siblings[0], 700)
+    for standing in (changed_to(once, 100), changed_to(FIRST.siblings[0], 900), changed_to(once, 0)):
         assert check_lifetimes(history(700, 1), KEY, record({A: 1}, standing)) == []
     assert checks(check_lifetimes(history(0, 1), KEY, record({A: 1}, once))) == ["life"]
 
@@ -39,7 +44,7 @@ def test_after_a_legitimate_loss_nothing_is_asked() -> None:
 
 
 def test_a_copy_with_another_lifetime_is_no_other_event() -> None:
-    observer = observer_of(FIRST, record({A: 1}, with_lifetime(FIRST.siblings[0], 700)))
+    observer = observer_of(FIRST, record({A: 1}, changed_to(FIRST.siblings[0], 700)))
     assert observer.violations == []
     assert (KEY, (A, 1)) in observer.lifetimes_changed
     assert checks(observer_of(FIRST, record({A: 1}, sibling(A, 1, b"two"))).violations) == ["dot"]

@@ -260,7 +260,7 @@ class FakeStore:
         if record is None:
             return LifetimeResult([])
         now_ms = self.clock.wall_ms()
-        self.data.records[name] = change_lifetime(record, request.expiry_ms, now_ms)
+        self.data.records[name] = change_lifetime(record, request.expiry_ms, now_ms, bucket_has_ttl=False, level=1)
         return LifetimeResult(live_siblings(record, now_ms))
 
     def _keys(self, request: KeysRequest) -> KeysPage:

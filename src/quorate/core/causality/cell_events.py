@@ -17,6 +17,7 @@ from quorate.core.causality.dotted_version_vectors import (
     latest_of,
     own_expiry_ms,
     update,
+    with_bucket_lifetime,
     with_lifetime,
 )
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
@@ -241,10 +242,10 @@ class CellEvent:
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_lifetime:
-            return with_lifetime(string, expiry_ms, now_ms=self.now_ms, level=self._rules.level)
+            return with_lifetime(string, expiry_ms, self.now_ms, self._rules.level)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
-            return with_lifetime(string, expiry_ms, own=False)  # The bucket's `ttl` is new, or shorter now.
+            return with_bucket_lifetime(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
         return string
 
     def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Cell]:

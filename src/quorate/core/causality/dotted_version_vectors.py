@@ -240,15 +240,13 @@ def is_derived(operation: int) -> bool:
     return operation >> _NAME_BITS == _NAME_PREFIX
 
 
-def change_lifetime(
-    record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool = False, level: int = 1
-) -> Record:
+def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool, level: int) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
     The same object if there is nothing to change.
     """
     siblings = [
-        with_lifetime(sibling, expiry_ms, now_ms=now_ms, level=level)
+        with_lifetime(sibling, expiry_ms, now_ms, level)
         if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
         else sibling
         for sibling in record.siblings
@@ -277,17 +275,23 @@ def as_blind(kind: int) -> int:
     return (kind or LIFETIME_CHANGED) + BLIND
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int, own: bool = True, now_ms: int = 0, level: int = 1) -> Sibling:
-    """The same event with another expiry, which wins over the one that it had. A command's wins over the bucket's."""
-    blind, changes = sibling.kind & BLIND, sibling.kind // LIFETIME_CHANGED
-    if own:
-        if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
-            expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
-        # Older nodes only count, so their changes would lose to shorter ones.
-        after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
-        kind = max(changes, after) * LIFETIME_CHANGED + blind
-    else:
-        kind = min(sibling.kind + BY_BUCKET, (changes + 1) * LIFETIME_CHANGED - BY_BUCKET + blind)
+def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int, level: int) -> Sibling:
+    """The same event with an expiry that a command has set, which wins over the one that it had."""
+    if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
+        expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
+    changes = sibling.kind // LIFETIME_CHANGED
+    # Older nodes only count, so their changes would lose to shorter ones.
+    after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
+    return _with_expiry(sibling, max(changes, after) * LIFETIME_CHANGED + (sibling.kind & BLIND), expiry_ms)
+
+
+def with_bucket_lifetime(sibling: Sibling, expiry_ms: int) -> Sibling:
+    """The same event with an expiry from the bucket's `ttl`. A change by a command wins over it."""
+    below_next_change = (sibling.kind // LIFETIME_CHANGED + 1) * LIFETIME_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
+    return _with_expiry(sibling, min(sibling.kind + BY_BUCKET, below_next_change), expiry_ms)
+
+
+def _with_expiry(sibling: Sibling, kind: int, expiry_ms: int) -> Sibling:
     return Sibling(
         sibling.actor,
         sibling.counter,
