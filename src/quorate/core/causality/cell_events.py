@@ -109,7 +109,7 @@ class CellEvent:
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
         self.taken: list[int] = []
-        """The puts whose values the event hands to a client (`name_of_put`), or that what it clears had ended."""
+        """The puts whose values the event hands to a client (`name_of_put`)."""
         self.cleared = False
         """Everything was removed."""
         if not found.lives:
@@ -140,8 +140,6 @@ class CellEvent:
     def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
         """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
-        if self.cleared and cells:
-            self.taken += [put for one in record.siblings for put in one.ended if put not in self.taken]
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
         if not self.own and self.restarts_ttl:
             self.expiry_ms = self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
@@ -153,7 +151,7 @@ class CellEvent:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
-            if self.names_taken():
+            if self.names_taken() or (cells and self._clears_names()):
                 siblings = self._naming_taken(siblings)
         values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
         clock = {**record.clock, self.actor: counter if values else self.counter}
@@ -199,7 +197,14 @@ class CellEvent:
         return [replace(one, ended=latest_of((*one.ended, *self.taken))) for one in siblings]
 
     def names_taken(self) -> bool:
-        return bool(self.taken) and self.merges and self._rules.level >= NAMED_PUTS_LEVEL
+        return bool(self.taken) and self._names_puts()
+
+    def _clears_names(self) -> bool:
+        """Did the siblings that the event removes name puts? A new sibling takes those names over."""
+        return self.cleared and self._names_puts() and any(one.ended for one in self._record.siblings)
+
+    def _names_puts(self) -> bool:
+        return self.merges and self._rules.level >= NAMED_PUTS_LEVEL
 
     def _keeps_from(self) -> int:
         """The HLC time from which on expired values stay in the record."""
