@@ -23,10 +23,10 @@ T = TypeVar("T")
 _PAUSE_S = 0.1
 
 
-def make_patient(ports: Iterable[int]) -> None:
+def make_patient(ports: Iterable[int], password: str | None = None) -> None:
     """Give the nodes of `quorate up` at these client ports the time limit of a patient `Cluster`."""
     for port in ports:
-        with Link(f"127.0.0.1:{port}") as link:
+        with Link(f"127.0.0.1:{port}", password) as link:
             link.command("CONFIG", "SET", "request_timeout_ms", PATIENT_TIMEOUT_MS)
 
 

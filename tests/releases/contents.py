@@ -12,6 +12,7 @@ from tests.releases.application import DAY_S
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
 from tests.releases.installed import CURRENT, Release
 from tests.releases.level_2_contents import Level2Contents
+from tests.releases.level_3_contents import Level3Contents
 
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
@@ -49,8 +50,9 @@ class Contents:
                 for key, (writes, _, _) in self._typed().items():
                     for write in writes:
                         db.execute_command(*write.format(key).split())
-        level = nodes.document(release, "status").get("feature_level", 1)
+        level = nodes.level(release)
         self._level_2 = Level2Contents(nodes, release) if level >= 2 else None
+        self._level_3 = Level3Contents(nodes, release) if level >= 3 else None
 
     @staticmethod
     def configure(nodes: Deployment, release: Release) -> None:
@@ -83,6 +85,14 @@ class Contents:
                     assert db.ttl(key) == -1, writes
         if self._level_2 is not None:
             self._level_2.check(nodes, node)
+        if self._level_3 is not None:
+            self._level_3.check(nodes, node)
+
+    def check_backup(self, nodes: Deployment, folder: Path) -> None:
+        """`nodes` are a new cluster, which stays empty."""
+        nodes.run(CURRENT, "backup", "verify", folder)
+        if self._level_3 is not None:
+            self._level_3.check_backup(nodes, folder)
 
     def check(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
         self.check_data(nodes, client, node)
@@ -100,6 +110,8 @@ class Contents:
                 assert not db.set(f"locks:{len(TYPED) + 1}", "you", nx=True)
         if self._level_2 is not None:
             self._level_2.check_changes(nodes)
+        if self._level_3 is not None:
+            self._level_3.check_changes(nodes)
 
     @staticmethod
     def _typed():

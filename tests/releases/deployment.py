@@ -9,7 +9,7 @@ from pathlib import Path
 
 import redis
 
-from tests.conftest import ENVIRONMENT, free_base_port
+from tests.conftest import ENVIRONMENT, PATIENT_TIMEOUT_MS, free_base_port
 from tests.releases.installed import Release
 from tests.settled import eventually
 
@@ -17,8 +17,15 @@ PASSWORD = "the-password-of-the-cluster"
 COMMAND_TIMEOUT_S = 120
 
 
+def patient_variables(release: Release) -> dict[str, str]:
+    """For the environment of nodes: gives requests the time limit of a patient `Cluster`, if no setting can."""
+    if release.has_timeout_setting:
+        return {}
+    return {"PYTHONPATH": str(Path(__file__).with_name("patient")), "PATIENT_TIMEOUT_MS": str(PATIENT_TIMEOUT_MS)}
+
+
 class Deployment:
-    """Nodes are numbered from 1."""
+    """Nodes are numbered from 1. Their requests outlast a stall of the machine."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -26,6 +33,10 @@ class Deployment:
         self.environment = {**ENVIRONMENT, "QUORATE_PASSWORD": PASSWORD}
         self._running: dict[int, subprocess.Popen[bytes]] = {}
         path.mkdir()
+
+    @property
+    def running(self) -> list[int]:
+        return list(self._running)
 
     def address(self, node: int) -> str:
         return f"127.0.0.1:{self.port + node}"
@@ -56,6 +67,8 @@ class Deployment:
 
     def launch(self, release: Release, node: int, *arguments: str, settings: str = "") -> subprocess.Popen[bytes]:
         """Start a node's process, without waiting for it."""
+        if release.has_timeout_setting:
+            settings += f"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}"
         configuration = self.path / f"n{node}.toml"
         configuration.write_text(
             f'name = "n{node}"\ndata = "{self.data(node)}"\npassword = "{PASSWORD}"\n{settings}\n'
@@ -106,15 +119,20 @@ class Deployment:
         assert done.stdout, done.stderr
         return json.loads(done.stdout)
 
+    def level(self, release: Release) -> int:
+        return self.document(release, "status").get("feature_level", 1)
+
     def redis(self, node: int, user: str | None = None, password: str = PASSWORD) -> redis.Redis:
         """A client that never retries, so that each reply is that of one attempt."""
         once = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
-        return redis.Redis("127.0.0.1", self.port + node, username=user, password=password, protocol=2, retry=once)
+        limits = {"socket_timeout": COMMAND_TIMEOUT_S, "socket_connect_timeout": COMMAND_TIMEOUT_S, "retry": once}
+        return redis.Redis("127.0.0.1", self.port + node, username=user, password=password, protocol=2, **limits)
 
     def _spawn(self, node: int, release: Release, *arguments: object) -> subprocess.Popen[bytes]:
+        environment = self.environment | patient_variables(release)
         with (self.path / f"n{node}.log").open("ab") as log:
             command = [release.bin / "quorate", *map(str, arguments)]
-            self._running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment, cwd=self.path)
+            self._running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd=self.path)
         return self._running[node]
 
     def _is_ready(self, node: int) -> bool:

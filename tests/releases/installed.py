@@ -19,6 +19,8 @@ class Release:
     commit: str
     rolling: bool = True
     """Its nodes work beside today's. Otherwise the upgrade needs a full stop."""
+    has_timeout_setting: bool = True
+    """Its nodes know `request_timeout_ms`."""
 
     @property
     def bin(self) -> Path:
@@ -30,9 +32,9 @@ class Release:
 
 
 RELEASES = [
-    Release("f4cb35e", rolling=False),
-    Release("ec8aa74"),
-    Release("29def68e"),
+    Release("f4cb35e", rolling=False, has_timeout_setting=False),
+    Release("ec8aa74", has_timeout_setting=False),
+    Release("29def68e", has_timeout_setting=False),
     Release("a61d8466"),
 ]
 """Oldest first. To add a release, add its line."""

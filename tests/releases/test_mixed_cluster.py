@@ -83,11 +83,11 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes, rolling_release)
     old = rolling_release
     nodes.found(old, len(NODES))
     contents = Contents(nodes, old)
-    level = nodes.document(old, "status").get("feature_level", 1)
+    level = nodes.level(old)
     with Writers(nodes) as writers:
         restart(1, CURRENT)
-        if level < FEATURE_LEVEL_MAX:
-            assert nodes.attempt(CURRENT, "level", "raise", "--yes").returncode != 0
+        early = nodes.attempt(CURRENT, "level", "raise", "--yes")
+        assert (early.returncode == 0) == (level == FEATURE_LEVEL_MAX), early.stderr
         # Each version decides a ring that the other one has to use.
         nodes.run(CURRENT, "bucket", "set", "decided-by-new", "ttl=5", node=1)
         nodes.run(old, "bucket", "set", "decided-by-old", "ttl=5", node=2)
@@ -95,7 +95,7 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes, rolling_release)
         assert versions[0] == quorate.__version__ != versions[1] == versions[2]
         restart(2, CURRENT)
         restart(3, CURRENT)
-        assert nodes.document(CURRENT, "status")["feature_level"] == level
+        assert nodes.level(CURRENT) == level
         restart(1, old)
         restart(1, CURRENT)
         assert nodes.document(CURRENT, "level", "raise", "--yes")["feature_level"] == FEATURE_LEVEL_MAX
@@ -107,15 +107,30 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes, rolling_release)
     contents.check_changes(nodes)
 
 
-def test_the_release_is_refused_once_the_level_is_raised(nodes, rolling_release):
+def test_after_a_raise_the_release_is_refused_unless_it_has_the_highest_level(nodes, rolling_release):
     nodes.found(rolling_release, 1)
-    level = nodes.document(rolling_release, "status").get("feature_level", 1)
+    level = nodes.level(rolling_release)
     nodes.stop()
     nodes.start(CURRENT, 1)
-    if nodes.document(CURRENT, "level", "raise", "--yes")["feature_level"] == level:
-        return  # This version has added no format.
+    assert nodes.document(CURRENT, "level", "raise", "--yes")["feature_level"] == FEATURE_LEVEL_MAX
+    if level == FEATURE_LEVEL_MAX:
+        check_is_accepted(nodes, rolling_release)
+    else:
+        check_is_refused(nodes, rolling_release)
 
-    nodes.launch_candidate(rolling_release, 2)
+
+def check_is_accepted(nodes, release):
+    """The release joins, and reads all that this version stores."""
+    contents = Contents(nodes, CURRENT)
+    nodes.join(release, 2)
+    nodes.stop()
+    nodes.start(release, 1, 2)
+    contents.check(nodes, client=release, node=2)
+    contents.check_changes(nodes)
+
+
+def check_is_refused(nodes, release):
+    nodes.launch_candidate(release, 2)
     eventually("the old program is told to upgrade", lambda: f"feature level {FEATURE_LEVEL_MAX}" in nodes.log(2))
     nodes.stop(kill=True)
 
@@ -123,5 +138,5 @@ def test_the_release_is_refused_once_the_level_is_raised(nodes, rolling_release)
         return {path: path.read_bytes() for path in nodes.data(1).rglob("*") if path.is_file() and path.name != "lock"}
 
     before = stored()
-    assert nodes.launch(rolling_release, 1).wait(60) == 1
+    assert nodes.launch(release, 1).wait(60) == 1
     assert "version" in nodes.log(1).splitlines()[-1] and stored() == before

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.installed import CURRENT
@@ -34,7 +35,7 @@ def test_data_directories_open_after_a_full_stop(nodes, release):
     with nodes.redis(4) as db:
         assert db.mget(hinted) == [b"v"] * len(hinted)
 
-    nodes.run(CURRENT, "level", "raise", "--yes")
+    assert nodes.document(CURRENT, "level", "raise", "--yes")["feature_level"] == FEATURE_LEVEL_MAX
     nodes.stop(2, kill=True)
     contents.check(nodes, client=release, node=3)
     contents.check_changes(nodes)
@@ -61,7 +62,7 @@ def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
 
     if contents.has_types:
         begin_again()
-        nodes.run(CURRENT, "backup", "verify", nodes.path / "backups")
+        contents.check_backup(nodes, nodes.path / "backups")
         nodes.run(CURRENT, "restore", nodes.path / "backups")
         contents.check_data(nodes)
         contents.check_changes(nodes)

@@ -21,7 +21,9 @@ import pytest
 from quorate_testing.bench.recorded import percentiles_ms
 from quorate_testing.bench.results import read_results
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
+from tests.patience import make_patient
 from tests.releases import surface_probe
+from tests.releases.deployment import patient_variables
 from tests.releases.installed import CURRENT, ROOT, Release, git
 from tests.releases.surface_probe import EMPTY, PRESENT, json_shape
 
@@ -88,18 +90,21 @@ class Nodes(NamedTuple):
 
 
 @contextmanager
-def running(release: Release, folder: Path, *options: str) -> Iterator[Nodes]:
+def running(release: Release, folder: Path, password: str | None = None) -> Iterator[Nodes]:
     port = free_base_port()
     command = [release.bin / "quorate", "up", "--json", "--partitions", "16", "--port", str(port), "--data", folder]
-    log = folder.with_suffix(".log")
+    command += ["--password", password] if password else []
+    log, environment = folder.with_suffix(".log"), ENVIRONMENT | patient_variables(release)
     with (
         log.open("wb") as errors,
-        subprocess.Popen([*command, *options], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=errors) as up,
+        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=errors) as up,
     ):
         try:
             assert up.stdout is not None
             ready = next((event for event in map(json.loads, up.stdout) if event["event"] == "ready"), None)
             assert ready is not None, f"the cluster of {release} did not start: {log.read_text()}"
+            if release.has_timeout_setting:
+                make_patient((port + number for number in (1, 2, 3)), password)
             yield Nodes(port, ready)
         finally:
             up.terminate()
@@ -162,7 +167,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
 
 @pytest.fixture(scope="module")
 def nodes_with_password(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with running(CURRENT, tmp_path_factory.mktemp("password") / "data", "--password", PASSWORD) as started:
+    with running(CURRENT, tmp_path_factory.mktemp("password") / "data", PASSWORD) as started:
         yield started
 
 
