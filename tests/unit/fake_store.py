@@ -19,6 +19,7 @@ from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.indexes.queries import IndexesDocument
 from quorate.core.keyspace import ALL_BUCKETS, canonical_name
+from quorate.core.merged_backups import Source
 from quorate.core.record import TOMBSTONE, VALUE, Context, Record
 from quorate.core.ring.ring import Member, Ring
 from quorate.core.store import (
@@ -342,8 +343,10 @@ class FakeStore:
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((bucket, known_epoch), reply, lambda: Admin({"empty": not self.data.records}))
 
-    def restore(self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(records, reply, lambda: Admin({"restored": len(records)}))
+    def restore(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
+        self._answer(records if source is None else (source, records), reply, lambda: Admin({"restored": len(records)}))
 
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((bucket, duration_ms), reply, lambda: Admin({"held_ms": duration_ms}))

@@ -41,6 +41,7 @@ from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDoc
 from quorate.core.key_counts import CountRequest
 from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
+from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.page_set import PageSet, PagesMissing
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
@@ -470,10 +471,13 @@ class ClusterAdmin(Protocol):
         whether `bucket`, or (empty) the whole store, is `empty` here."""
         ...
 
-    def restore(self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None]) -> None:
+    def restore(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
         """Merge these records into those of their replicas; replies when W of them have each. May be repeated.
 
-        The document counts the keys by their outcome (`core.restored_keys`).
+        The document counts the keys by their outcome (`core.restored_keys`). Unless the buckets were empty, give the
+        `source` of the records (`core.merged_backups`).
         """
         ...
 

@@ -1,4 +1,4 @@
-"""The buckets that `restore --merge` leaves out.
+"""What `restore --merge` does with each bucket of a backup: leave it out, or name its source to the nodes.
 
 Later deletes win in a merge. A bucket that was deleted or replaced as a whole has no tombstones to say so, and a merge
 would bring its old keys back, or mix them with a newer load. A read-only bucket would refuse them, and stop the rest.
@@ -6,12 +6,16 @@ would bring its old keys back, or mix them with a newer load. A read-only bucket
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import click
 
+from quorate.core.errors import CallerError
+from quorate.core.merged_backups import Source
 from quorate.core.plain_text import printable
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.server.backups.parts import Backup
 
 NAMES_SHOWN_MAX: Final = 20
 
@@ -52,3 +56,32 @@ class LeftOut:
         if self.keys:
             advice = "To return a bucket to the backup, restore with --bucket BUCKET --replace"
             click.echo(f"{self.keys} keys were left out. {advice}", err=True)
+
+
+class Sources:
+    """Where the records of each bucket come from (`core.merged_backups`). `states`: each member's, as in `LeftOut`."""
+
+    def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
+        self._backed_up = backup.newest.cluster()
+        self._tables = [part.cluster().read_table() for part in backup.readable.values()]
+        self._is_own = any(state.get("cluster_id") == self._backed_up.ring.cluster_id for state in states)
+        self._compares = bool(states) and all(state.get("compares") for state in states)
+
+    def had_registers(self, bucket: bytes) -> bool:
+        return any(table.properties(bucket).serialised for table in self._tables)
+
+    def of(self, source: bytes, target: bytes) -> Source | None:
+        """None if the nodes are to merge the records unchecked."""
+        if not self._compares:
+            return None
+        if not self.had_registers(source):
+            return Source.WRITABLE
+        return Source.OWN_REGISTERS if self._is_own and source == target else Source.REGISTERS
+
+    def check(self, source: bytes, target: bytes, conflicts: str) -> None:
+        """Raises `CallerError` if older nodes would merge into `target`, which has other `conflicts` than `source`."""
+        if not self._compares and self._backed_up.read_table().properties(source).conflicts != conflicts:
+            raise CallerError(
+                f"nothing was restored: bucket {printable(target)} has other conflicts than in the backup, and some "
+                "nodes are too old to merge it safely. Upgrade all nodes, or use --replace"
+            )

@@ -13,10 +13,10 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -30,12 +30,12 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
-from quorate.cli.recovery.merged_buckets import LeftOut
+from quorate.cli.recovery.merged_buckets import LeftOut, Sources
 from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
 from quorate.cli.recovery.restored_users import restore_users
-from quorate.cli.recovery.write_hold import buckets_to_hold, writes_held
+from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
@@ -46,16 +46,30 @@ from quorate.core.limits import (
     RESTORE_BATCH_BYTES_MAX,
     RESTORE_BATCH_RECORDS_MAX,
 )
+from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import roots_in
 from quorate.core.tables.table import DESCRIPTION_KEY
 from quorate.core.transaction_traces import TRACES_LEVEL
 from quorate.server.backups.parts import Backup, chosen_backup
 from quorate.server.backups.reader import BackupReader
+from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 CONCURRENCY: Final = 8
 """Batches on the way."""
 RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
 """A larger one fits into no command."""
+
+
+class _Job(NamedTuple):
+    """What to load. `source` and `target` are empty for the whole cluster."""
+
+    backup: Backup
+    source: bytes
+    target: bytes
+    left_out: LeftOut
+    sources: Sources
+    level: int
+    """The cluster's feature level."""
 
 
 @click.command(
@@ -125,7 +139,7 @@ def _restore(
     as_json: bool,
 ) -> None:
     began = time.monotonic()
-    members = _members(backup, node, password)
+    members, level = _members_and_level(backup, node, password)
     begin = partial(_begin, backup, members, password)
     with ExitStack() as stack:
         empty = begin(target)
@@ -133,8 +147,9 @@ def _restore(
             stack.enter_context(writes_held(members, password, [target]))
             empty = begin(target)  # A client may have written before the hold.
         _check_empty(empty or merge or replace, target)
-        state = _state(backup, target, node, password) if merge else {}
-        left_out = LeftOut(backup.newest.cluster(), state, resumes=bool(hold_writes))
+        states = _states(backup, members, password, target) if merge else []
+        left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
+        job = _Job(backup, source, target, left_out, Sources(backup, [] if empty and hold_writes else states), level)
         whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
         whole.check_backup()
         if merge:
@@ -142,12 +157,13 @@ def _restore(
         with ClusterLink(node, password) as link:
             new = filter(begin, sorted(backup.buckets))
             restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
-        if merge and hold_writes is None and (held := buckets_to_hold(backup, target, node, password)):
+        held = _checked_kinds(job, empty, node, password) if merge else []
+        if held and hold_writes is None:
             stack.enter_context(writes_held(members, password, held))
             whole.check_merge(begin, holds_writes=True)  # A client may have written before the hold.
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
-        loader = (_replace if replace else _load)(backup, source, target, node, password, left_out)
+        loader = (_replace if replace else _load)(job, node, password)
     if not replace:
         renew_streams(loader.tables, node, password)
     left_out.report()
@@ -184,30 +200,31 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
         return added, bool(link.document("KV.USERS"))
 
 
-def _state(backup: Backup, bucket: bytes, node: str, password: str | None) -> Any:
+def _checked_kinds(job: _Job, empty: bool, node: str, password: str | None) -> list[bytes]:
+    """The buckets in which a merge must hold writes. Raises `CallerError` if the nodes cannot merge one."""
     with Link(node, password) as link:
-        return _begin_at(link, backup, bucket)
+        conflicts = present_conflicts(job.backup, job.target, link)
+    for name, present in conflicts.items():
+        if not empty:
+            job.sources.check(job.source or name, name, present)
+    return buckets_to_hold(conflicts, lambda name: job.sources.had_registers(job.source or name))
 
 
-def _replace(
-    backup: Backup, source: bytes, target: bytes, node: str, password: str | None, left_out: LeftOut
-) -> _Loader:
+def _replace(job: _Job, node: str, password: str | None) -> _Loader:
     """Load a staged bucket generation, and swap it in if it is whole."""
-    with replacing(target, node, password) as staged:
-        loader = _load(backup, source, target, node, password, left_out, staged)
+    with replacing(job.target, node, password) as staged:
+        loader = _load(job, node, password, staged)
         if loader.too_large:
             raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
         renew_streams(loader.tables, node, password, staged)
     return loader
 
 
-def _load(
-    backup: Backup, source: bytes, target: bytes, node: str, password: str | None, left_out: LeftOut, staged: int = 0
-) -> _Loader:
+def _load(job: _Job, node: str, password: str | None, staged: int = 0) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
-    untraced = backup.untraced if backup.untraced and _level(node, password) >= TRACES_LEVEL else set()
+    backup, source = job.backup, job.source
     with closing(BackupReader(backup, source)) as reader:
-        loader = _Loader(reader, target, Patience(), left_out, staged, untraced)
+        loader = _Loader(reader, job, staged)
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
@@ -217,7 +234,7 @@ def _load(
             progress = f"{loader.outcomes['restored']} keys were restored. {advice}"
             click.echo("nothing was replaced" if staged else progress, err=True)
             raise
-    if source and not (loader.count or left_out.keys):
+    if source and not (loader.count or job.left_out.keys):
         raise NotFound(f"backup {backup.id} has no keys in bucket {source.decode(errors='replace')}")
     return loader
 
@@ -238,36 +255,31 @@ def _check(backup: Backup, incomplete: bool) -> None:
         )
 
 
-def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, Any]]:
-    """The members of the cluster. Raises `CallerError` if they cannot take this backup."""
-    if backup.feature_level > FEATURE_LEVEL_MIN:
-        _check_level(backup, _level(node, password))
+def _members_and_level(backup: Backup, node: str, password: str | None) -> tuple[list[dict[str, Any]], int]:
+    """Raises `CallerError` if the cluster cannot take this backup."""
     with Link(node, password) as link:
-        return list(link.document("KV.RING")["members"])
-
-
-def _level(node: str, password: str | None) -> int:
-    with Link(node, password) as link:
-        return int(link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
+        level = int(link.document("KV.STATUS").get("feature_level", FEATURE_LEVEL_MIN))
+        _check_level(backup, level)
+        return list(link.document("KV.RING")["members"]), level
 
 
 def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
     """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
-    empty = True
+    return all(state["empty"] for state in _states(backup, members, password, bucket))
+
+
+def _states(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> list[Any]:
+    """Each member's reply to `KV.RESTORE BEGIN`."""
+    epoch = max(part.epochs for part in backup.readable.values())
+    states = []
     for member in members:
         try:
             with Link(member["client_address"], password) as link:
-                answer = _begin_at(link, backup, bucket)
+                states.append(link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else [])))
         except Unavailable as error:
             advice = "A restore needs all nodes: start it, or remove it from the cluster"
             raise Unavailable(f"{member['name']}: {error}. {advice}") from None
-        empty = empty and answer["empty"]
-    return empty
-
-
-def _begin_at(link: Link, backup: Backup, bucket: bytes) -> Any:
-    epoch = max(part.epochs for part in backup.readable.values())
-    return link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else []))
+    return states
 
 
 def _check_level(backup: Backup, level: int) -> None:
@@ -279,20 +291,13 @@ def _check_level(backup: Backup, level: int) -> None:
 
 
 class _Loader:
-    """Sends the records of `reader`, in batches, as those of bucket `target` (empty: of their own)."""
+    """Sends the records of `reader`, in batches."""
 
-    def __init__(
-        self,
-        reader: BackupReader,
-        target: bytes,
-        patience: Patience,
-        left_out: LeftOut,
-        staged: int,
-        untraced: set[bytes],
-    ) -> None:
-        self._untraced = untraced
-        self._left_out = left_out
-        self._action = [b"STAGED", b"%d" % staged] if staged else [b"RECORDS"]
+    def __init__(self, reader: BackupReader, job: _Job, staged: int) -> None:
+        self._untraced = job.backup.untraced if job.level >= TRACES_LEVEL else set()
+        self._left_out = job.left_out
+        self._source_of = lru_cache(BUCKETS_LISTED_MAX)(lambda bucket: job.sources.of(bucket, job.target or bucket))
+        self._staged = staged
         self.reader = reader
         self.count = 0
         """Records that the cluster has stored."""
@@ -301,8 +306,8 @@ class _Loader:
         self.too_large = 0
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
-        self._target = target
-        self._patience = patience
+        self._target = job.target
+        self._patience = Patience()
         self._began = time.monotonic()
         self._partition = 0
 
@@ -334,26 +339,32 @@ class _Loader:
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int]]:
         """Commands to send one after the other, each with a bucket in it, and the number of their records."""
-        batch = _Batch(self._action)
+        batches = {source: _Batch(self._action(source)) for source in (None, *Source)}
         for stored_key, stored in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
             if self._left_out.skips(bucket, self._target or bucket):
                 continue
             name = canonical_name(self._target or bucket, key)
             body = with_trace(stored) if bucket in self._untraced else stored
+            source = self._source_of(bucket)
             if key == DESCRIPTION_KEY:
                 self.tables.append(self._target or bucket)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
             elif roots_in(body):
-                yield _with_pages(self._action, name, self.reader.pages(body), body), 1
+                yield _with_pages(self._action(source), name, self.reader.pages(body), body), 1
             else:
+                batch = batches[source]
                 if not batch.has_room(body):
                     yield [batch.command()], batch.count
-                    batch = _Batch(self._action)
+                    batch = batches[source] = _Batch(self._action(source))
                 batch.add(name, body)
-        if batch.count:
-            yield [batch.command()], batch.count
+        yield from (([batch.command()], batch.count) for batch in batches.values() if batch.count)
+
+    def _action(self, source: Source | None) -> list[bytes]:
+        if self._staged:
+            return [b"STAGED", b"%d" % self._staged]
+        return [b"RECORDS"] if source is None else [b"MERGE", source.value]
 
 
 class _Batch:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -22,17 +22,21 @@ _BUCKETS_MAX: Final = 32
 """Beyond this, all buckets are held."""
 
 
-def buckets_to_hold(backup: Backup, target: bytes, node: str, password: str | None) -> list[bytes]:
-    """The `conflicts=none` buckets that a merge into `target` loads. The empty name stands for all.
+def present_conflicts(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
+    """The buckets that a merge into `target` loads → their `conflicts` now. The empty name stands for all others."""
+    configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
+    names = [target] if target else sorted(backup.buckets)
+    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more. The empty name has the defaults.
+        names = [b"", *(name.encode() for name in configured), *backup.newest.cluster().buckets.buckets]
+    return {name: configured.get(name.decode(errors="replace"), defaults)["conflicts"] for name in names}
+
+
+def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
+    """The buckets that have `conflicts=none`, now or in the backup. The empty name stands for all.
 
     A merge cannot combine two values there. An INCR of a key that is not restored yet would replace the backup's count.
     """
-    with Link(node, password) as link:
-        configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
-    names = [target] if target else sorted(backup.buckets)
-    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more. The empty name has the defaults.
-        names = [b"", *(name.encode() for name in configured)]
-    found = [name for name in names if configured.get(name.decode(errors="replace"), defaults)["conflicts"] == "none"]
+    found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
     return found if len(found) <= _BUCKETS_MAX else [b""]
 
 

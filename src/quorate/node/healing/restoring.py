@@ -8,6 +8,9 @@ From feature level 3, the records of a batch travel in one block for each member
 new to all its replicas is not read back. Large collections, and clusters with several regions, get a message for each
 record.
 
+A merge into a bucket that may hold keys first reads the copies of each key, and leaves out the records that must not be
+combined with them (`core.merged_backups`).
+
 Before the first one, every member goes on with epochs above those in the backup (`begin`). The members of the cluster
 that was backed up had the same numbers. An epoch that both clusters had used for one key would make two different
 writes look like one, or a context from before look as if it had seen a later write.
@@ -26,7 +29,7 @@ from quorate.core.buckets import is_read_only
 from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.conversion import settled
-from quorate.core.errors import StorageError
+from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.generations import lives
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.core.limits import (
@@ -36,11 +39,12 @@ from quorate.core.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
-from quorate.core.messages import Status, Write
+from quorate.core.merged_backups import Source, may_merge
+from quorate.core.messages import Read, Status, Write
 from quorate.core.pages.layout import is_paged, paged_bytes
 from quorate.core.pages.page_set import is_page
 from quorate.core.ports import Space
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register, encode_register, trace_in
 from quorate.core.restored_keys import outcome_of
@@ -65,6 +69,8 @@ EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
 _PLAIN_RECORD: Final = 0x93
 """The first byte of a record that has no field for a ballot."""
 _END: Final = b"\xff\xff\xff"
+_ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
+"""A replica that has lost records answers with what it has: the merge may be what refills it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
 
@@ -131,6 +137,7 @@ class Restoring:
         table = metadata.bucket_generations
         return {
             "cluster_id": metadata.ring.cluster_id,
+            "compares": True,  # Nodes before 0.4.0 do not know `KV.RESTORE MERGE`.
             "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
             "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
         }
@@ -147,7 +154,9 @@ class Restoring:
     def _holds(self, start: bytes, end: bytes) -> bool:
         return next(self._ports.engine.scan(Space.DATA, start, end), None) is not None
 
-    def take(self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None]) -> None:
+    def take(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
         if not self._serves():
             reply(self._refusal())
             return
@@ -160,9 +169,9 @@ class Restoring:
             self._batches -= 1
             reply(result)
 
-        run(self._take(records), done)
+        run(self._take(records, source), done)
 
-    async def _take(self, records: Sequence[RestoredRecord]) -> Admin | Failure:
+    async def _take(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
         if self._sends_blocks():
             await self._load.transfers.step()
         else:
@@ -185,16 +194,56 @@ class Restoring:
             return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
-        if self._sends_blocks() and len(writes) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in writes):
-            stored = await self._stored_in_blocks(writes)
+        sent = writes if source is None else await self._mergeable(writes, source)
+        if sent is None:
+            return Failure("unavailable", "the present keys cannot be read; see `quorate status`, and restore again")
+        if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
+            stored = await self._stored_in_blocks(sent)
         else:
-            stored = await together(self._stored(write) for write in writes)
+            stored = await together(self._stored(write) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])  # For a load.
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    async def _mergeable(self, writes: list[_Restored], source: Source) -> list[_Restored] | None:
+        """Those of `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
+        version = self._view.version
+        found: list[_Restored] = []
+        for first in range(0, len(writes), READS_AT_ONCE):
+            await self._load.transfers.step()
+            chunk = writes[first : first + READS_AT_ONCE]
+            replies = await together(self._asked_for_copies(write, version) for write in chunk)
+            for write, replied in zip(chunk, replies, strict=True):
+                copies = self._copies(write, replied)
+                if copies is None or self._view.version != version:
+                    return None
+                if may_merge(write.record, source, copies, write.bucket.serialised):
+                    found.append(write)
+        return found
+
+    def _asked_for_copies(self, write: _Restored, version: int) -> Wait[Any]:
+        """Not a get, which would decide a register's expiry although the backup may have a later lifetime."""
+        timeout_ms = _timeout_ms(len(write.body))
+        others = [member for member in write.placement.other_homes if self._peers.usable(member)]
+        return answers(self._peers, others, lambda id: Read(id, timeout_ms, version, write.key, True), timeout_ms)
+
+    def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
+        """What the replicas hold. None if those that have not answered could have acknowledged a write."""
+        bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
+        try:
+            if write.placement.stores:
+                stored = self._storage.records.read(write.key, remember=False)
+                bodies[self._ports.number] = b"" if stored is None else stored[2]
+        except DamagedRecord:
+            bodies[self._ports.number] = b""
+        except StorageError:
+            return None
+        if write.is_on_enough([member for member in write.placement.homes if member not in bodies]):
+            return None
+        return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
 
     def _sends_blocks(self) -> bool:
         return self._view.level >= 3 and not self._view.region_of
@@ -303,6 +352,13 @@ class Restoring:
 
     def _refusal(self) -> Failure:
         return Failure("unavailable", f"this node does not accept writes now: {self._fence.reason or 'it is starting'}")
+
+
+def _readable(body: bytes) -> Record | None:
+    try:
+        return decode_register(body) if body else None
+    except msgspec.DecodeError:
+        return None  # The next write replaces it.
 
 
 def _timeout_ms(size_bytes: int) -> int:

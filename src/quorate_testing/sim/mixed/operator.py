@@ -8,6 +8,7 @@ from typing import Final
 from quorate.core.causality.actor import epoch_of
 from quorate.core.envelope import unpack
 from quorate.core.keyspace import split_storage_key
+from quorate.core.merged_backups import Source
 from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
@@ -41,6 +42,8 @@ class Operator:
         self.pending = 0
         """Orders that are not done yet."""
         self.last_failure = ""
+        self._sources: dict[str, Source] = {}
+        """Of the latest backup of each bucket. A restore under the same name is a merge."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:
@@ -93,6 +96,8 @@ class Operator:
 
     def back_up(self, bucket: str) -> Backup:
         """Of a register's copies, only those of the highest ballot count, as in `core.merged_records`."""
+        serialised = self._cluster.rings.newest.metadata.buckets.properties(bucket.encode()).serialised
+        self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])
             for number in self._cluster.present()
@@ -112,12 +117,13 @@ class Operator:
             self.order(lambda _, reply, node=node: node.begin_restore(bucket.encode(), epoch, reply))  # type: ignore[misc]
 
     def restore(self, bucket: str, backup: Backup, pages: PageSet | None = None) -> None:
+        source = self._sources.pop(bucket, None)
         pages = pages or self._cluster.written_pages()
         records = [
             (bucket.encode(), key, one) for key, body in dict.fromkeys(backup) for one in with_pages(pages, body)
         ]
         if records:
-            self.order(lambda node, reply: node.restore(records, reply))
+            self.order(lambda node, reply: node.restore(records, reply, source))
 
     def lose_region(self, region: str) -> None:
         """Its nodes stop for good, and are removed as the manual says."""

@@ -14,6 +14,7 @@ from quorate.core.ring import metadata, regions
 from quorate.core.ring.succession import with_buckets
 from quorate.core.store import Failure
 from quorate.data.session import Session
+from quorate.node.healing import restoring
 from quorate.node.ring import bucket_changes, conversion
 from quorate.node.serving import cell_operation, coordinator, repeats
 from quorate.node.serving.cell_operation import CellOperation
@@ -171,3 +172,14 @@ def a_partial_command_is_not_done(patches: Patches) -> None:
         return Failure("unavailable", result.message) if self.has_written and isinstance(result, Failure) else result
 
     genuine = patches.replace(Session, "outcome", outcome)
+
+
+@mutant(
+    "A merging restore combines an undecided proposal of the backup with the writes that have replaced it.",
+    ("model",),
+    SimOptions(workload="mixed"),
+    "only this workload merges backups",
+    unseen_because="few seeds back up an undecided proposal and then convert its bucket; a scenario covers it",
+)
+def a_merge_revives_a_lost_proposal(patches: Patches) -> None:
+    patches.replace(restoring, "may_merge", lambda record, source, copies, serialised: True)

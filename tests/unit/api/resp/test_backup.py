@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.core.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.core.merged_backups import Source
 from quorate.core.store import Admin, Failure
 from tests.unit.resp_session import Session
 
@@ -52,10 +53,12 @@ def test_each_command_arrives() -> None:
     assert json.loads(session.call("KV.RESTORE", "BEGIN", "17", "carts")) == {"empty": True}
     session.call("KV.RESTORE", "BEGIN", "18")
     session.call("KV.RESTORE", "RECORDS", "carts:a:b", "body", "default:a:b", "", ":1:x", "")
+    session.call("KV.RESTORE", "MERGE", "own-registers", "carts:a", "body")
     assert session.store.requests == [
         (b"carts", 17),
         (b"", 18),
         [(b"carts", b"a:b", b"body"), (b"default", b"a:b", b""), (b"default", b":1:x", b"")],
+        (Source.OWN_REGISTERS, [(b"carts", b"a", b"body")]),
     ]
 
 
@@ -71,6 +74,7 @@ def test_each_command_arrives() -> None:
         (["KV.RESTORE", "BEGIN", "-1"], "epoch"),
         (["KV.RESTORE", "BEGIN", "1", "a:b"], "bucket"),
         (["KV.RESTORE", "RECORDS", "a:b"], "pairs"),
+        (["KV.RESTORE", "MERGE", "a:b", "body"], "WRITABLE"),
         (["KV.RESTORE", "RECORDS", *["a:b", "body"] * (RESTORE_BATCH_RECORDS_MAX + 1)], "arguments"),
     ],
 )

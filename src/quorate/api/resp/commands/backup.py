@@ -16,6 +16,7 @@ from quorate.core.causality.actor import EPOCH_MASK
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name, split_name, stored_bucket
 from quorate.core.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.core.merged_backups import Source
 from quorate.core.ranges import COUNT_MAX
 
 if TYPE_CHECKING:
@@ -49,9 +50,12 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
 
     `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long. `KV.RESTORE STAGED id`
-    is `RECORDS` for a staged bucket generation. `ROWS` and `CHECK` are for `bucket load` (`loads`).
+    is `RECORDS` for a staged bucket generation, and `KV.RESTORE MERGE source` for buckets that may hold keys. `ROWS`
+    and `CHECK` are for `bucket load` (`loads`).
     """
-    action, rest, staged = arguments[1].upper(), arguments[2:], 0
+    action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None
+    if action == b"MERGE":
+        action, rest, source = b"RECORDS", rest[1:], _source(rest[0])
     if action == b"STAGED":
         action, rest, staged = b"RECORDS", rest[1:], integer(rest[0], "the id", 1, COUNT_MAX)
     if action in (b"BEGIN", b"HOLD") and len(rest) in (1, 2):
@@ -71,12 +75,19 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     elif action == b"RECORDS" and rest and len(rest) % 2 == 0 and len(rest) <= 2 * RESTORE_BATCH_RECORDS_MAX:
         records = [(*split_name(name), body) for name, body in zip(rest[::2], rest[1::2], strict=True)]
         records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in records]
-        connection.store.restore(records, connection.pending_reply().tell)
+        connection.store.restore(records, connection.pending_reply().tell, source)
     else:
         raise CallerError(
             "KV.RESTORE takes BEGIN epoch [bucket], HOLD milliseconds [bucket], or RECORDS and up to "
             f"{RESTORE_BATCH_RECORDS_MAX} pairs of a key's name and its record"
         )
+
+
+def _source(word: bytes) -> Source:
+    try:
+        return Source(word.upper())
+    except ValueError:
+        raise CallerError("KV.RESTORE MERGE takes WRITABLE, REGISTERS or OWN-REGISTERS, and then records") from None
 
 
 def _backups(connection: RespConnection) -> Backups:
