@@ -23,7 +23,7 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.import_export import dynamodb_rows
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import marked
-from quorate.cli.import_export.exporter import Exporter
+from quorate.cli.import_export.exporter import NO_SNAPSHOT, Exporter, can_split_transactions
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
@@ -200,17 +200,25 @@ def export_command(
 
     FILE appears when it is complete.
     """
-    name = bucket_bytes(bucket)
+    name, warnings = bucket_bytes(bucket), list[str]()
+    warn = warnings.append if as_json else lambda text: click.echo(f"warning: {text}", err=True)
     with _written(file) as out:
-        count = asyncio.run(_export(name, out, node, password, concurrency, Patience(patience_s)))
+        count = asyncio.run(_export(name, out, node, password, concurrency, Patience(patience_s), warn))
     if as_json:
-        click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
+        document = {"bucket": bucket, "keys": count, **({"warnings": warnings} if warnings else {})}
+        click.echo(json.dumps(document), err=file is None)
     else:
         click.echo(f"exported {count} keys", err=True)
 
 
 async def _export(
-    name: bytes, out: BinaryIO, node: str, password: str | None, concurrency: int, patience: Patience
+    name: bytes,
+    out: BinaryIO,
+    node: str,
+    password: str | None,
+    concurrency: int,
+    patience: Patience,
+    warn: Callable[[str], None],
 ) -> int:
     terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
 
@@ -219,7 +227,10 @@ async def _export(
             click.echo(f"\r{done} keys", nl=False, err=True)
 
     async with ClusterAccess(node, password, patience.attempt_ms) as access:
-        exporter = Exporter(access.bucket(name), patience, concurrency, on_page, partial(access.part, name))
+        source = access.bucket(name)
+        if can_split_transactions(await patience.call(source.properties)):
+            warn(NO_SNAPSHOT)
+        exporter = Exporter(source, patience, concurrency, on_page, partial(access.part, name))
         async for line in exporter.lines():
             out.write(printable_json(marked(line).decode()).encode() if escapes else marked(line))
     if terminal:

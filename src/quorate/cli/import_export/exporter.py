@@ -1,6 +1,8 @@
 """The export of a bucket: every key with its values, one JSON object a line (`export_format`).
 
-A value that is written while the export runs may be in it or not.
+A value that is written while the export runs may be in it or not, so the export can have a part of a transaction.
+
+Rejected: a second pass that compares versions. It misses a key that exists only between the two listings.
 """
 
 from __future__ import annotations
@@ -18,9 +20,19 @@ from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 CONCURRENCY_DEFAULT = 64
+NO_SNAPSHOT = (
+    "an export is not a snapshot. If clients write to this conflicts=none bucket while it runs, it can contain a part "
+    "of a transaction. Stop them first, or use `quorate backup`, which keeps transactions whole"
+)
 
 ReadPart = Callable[[bytes, bytes], Awaitable[list[Any]]]
 """The reply to KV.GETPART for a key and a cursor."""
+
+
+def can_split_transactions(properties: dict[str, Any]) -> bool:
+    """True if transactions can write to a bucket with these properties, now or after the change in progress."""
+    kinds = (properties["conflicts"], properties.get("becomes", {}).get("conflicts"))
+    return "none" in kinds and not properties.get("read_only")
 
 
 class Source(Protocol):
