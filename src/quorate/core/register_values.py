@@ -265,7 +265,7 @@ class RegisterValue:
             self._write_cells((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]
-            kind = kind_of(expiry_ms, True) if expiry_ms or value.expiry_ms or self._rules.ttl_ms else value.kind
+            kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
             self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
         return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
 

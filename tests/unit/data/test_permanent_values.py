@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.small_cluster import SmallCluster
+from tests.unit.transaction_cluster import TransactionCluster
 
 
 def client_of(conflicts: str, level: int) -> ClusterClient:
@@ -23,7 +24,9 @@ def client_of(conflicts: str, level: int) -> ClusterClient:
     ("writes", "ttl"),
     [
         ("SET b:k 1", 50),
-        ("SET b:k 1; PERSIST b:k", 50),
+        ("SET b:k 1; PERSIST b:k", -1),
+        ("SET b:k 1; GETEX b:k PERSIST", -1),
+        ("INCR b:k; PERSIST b:k", -1),
         ("SET b:k 1 EX 9; PERSIST b:k", -1),
         ("KV.PUT b:k 1 TTL 0", -1),
     ],
@@ -45,3 +48,20 @@ def test_a_renamed_value_gets_the_ttl_of_its_new_bucket_unless_it_is_permanent(
     for line in (*writes.split("; "), "RENAME b:k timed:k"):
         client.call(*line.split())
     assert client.call("TTL", "timed:k") == ttl
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+@pytest.mark.parametrize("together", [False, True], ids=["alone", "MULTI"])
+@pytest.mark.parametrize(
+    ("first", "then"), [("SET b:k 1", "INCR b:k"), ("INCR b:k", "APPEND b:k 1"), ("SADD b:k 1", "SADD b:k 2")]
+)
+def test_persist_counts_for_a_key_of_any_type_that_had_no_lifetime(
+    conflicts: str, together: bool, first: str, then: str
+) -> None:
+    client = TransactionCluster().client(1)
+    client.call("KV.BUCKET", "b", f"conflicts={conflicts}")
+    client.call("KV.BUCKET", "timed", f"conflicts={conflicts}", "ttl=50")
+    lines = ["MULTI", "PERSIST b:k", then, "EXEC"] if together else ["PERSIST b:k", then]
+    for line in (first, *lines, "RENAME b:k timed:k"):
+        client.call(*line.split())
+    assert client.call("TTL", "timed:k") == -1

@@ -247,7 +247,7 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl:
     """
     siblings = [
         with_lifetime(sibling, expiry_ms, now_ms, level)
-        if _lives(sibling, now_ms) and (expiry_ms or sibling.expiry_ms or bucket_has_ttl)
+        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or own_expiry_ms(sibling.kind, sibling.expiry_ms))
         else sibling
         for sibling in record.siblings
     ]
