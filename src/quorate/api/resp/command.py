@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.api.arguments import INTEGER_DIGITS_MAX
 from quorate.api.resp import replies
 from quorate.api.resp.key_order import CHANGES, MEMBERS, NO_KEYS, READS, SETS, Ticket
+from quorate.core import databases
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -64,6 +65,7 @@ class Command:
         "on_one_key",
         "run",
         "summary",
+        "target_database",
     )
 
     def __init__(
@@ -101,10 +103,11 @@ class Command:
         """It may read every key, whatever it names."""
         self.on_one_key = last_key == 1 and not lists
         self.count_at = count_at
-        """Position of the number of keys, which follow it, as in SINTERCARD; 0: there is none. A destination may stand
-        before it, as `first_key`."""
+        """Position of the number of keys, as in SINTERCARD; 0: none. They follow it; `first_key` may precede it."""
         self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
         """Gives the keys of a command in which they follow a keyword, as in XREAD."""
+        self.target_database: Callable[[list[bytes]], int | None] | None = None
+        """Gives the database of the last key, if the arguments name one, as in COPY."""
         self.kind = NO_KEYS
         """How it gets along with others on the same key (`key_order`)."""
         self.members = slice(0)
@@ -143,6 +146,7 @@ class Command:
         )
         command.run = self.run
         command.find_keys = self.find_keys
+        command.target_database = self.target_database
         return command
 
     def keys(self, arguments: list[bytes]) -> list[bytes]:
@@ -158,6 +162,15 @@ class Command:
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key
         return arguments[self.first_key : last + 1 : self.key_step]
 
+    def present_names(self, connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
+        """The `keys`, each by its one name. Rights, order and transactions go by these."""
+        given = self.keys(arguments)
+        names = [connection.present_name(name) for name in given]
+        database = None if self.target_database is None else self.target_database(arguments)
+        if database is not None and database != connection.database:
+            names[-1] = databases.PREFIXES[database] + given[-1]
+        return names
+
     def ticket(self, connection: RespConnection, arguments: list[bytes]) -> Ticket:
         """For the connection's `key_order`."""
         kind = self.kind
@@ -169,7 +182,7 @@ class Command:
             ticket = Ticket(kind, connection.key_order.names())
             ticket.runs_alone = True
             return ticket
-        return Ticket(kind, list(dict.fromkeys([connection.present_name(name) for name in self.keys(arguments)])))
+        return Ticket(kind, list(dict.fromkeys(self.present_names(connection, arguments))))
 
 
 class CommandTable:

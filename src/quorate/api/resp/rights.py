@@ -141,7 +141,7 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
             return b""
     if account.everything:
         return b""
-    for need, buckets in _needs(command, arguments, connection.database):
+    for need, buckets in _needs(connection, command, arguments):
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
             return _refuse(connection, account, command, text, b"")
@@ -153,11 +153,12 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
     return b""
 
 
-def _needs(command: Command, arguments: list[bytes], database: int) -> list[Buckets]:
+def _needs(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Buckets]:
+    database = connection.database
     if database and command.name in _ON_DATABASE:
         return [(_ON_DATABASE[command.name], [databases.BUCKETS[database]])]
     if command.first_key:
-        buckets = [split_name(databases.PREFIXES[database] + name)[0] for name in command.keys(arguments)]
+        buckets = [split_name(name)[0] for name in command.present_names(connection, arguments)]
         if command.kind == READS:
             return [(Need.READ, buckets)]
         sources = SOURCES.get(command.name, slice(0))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.unit.isolated_sessions import Clients
+from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, user
 
 
@@ -69,3 +70,22 @@ def test_transactions_pops_and_messages() -> None:
     one.call("SUBSCRIBE", "news")
     zero.call("PUBLISH", "news", "for all databases")
     assert one.replies() == [[b"message", b"news", b"for all databases"]]
+
+
+def test_a_copy_to_another_database_needs_the_right_to_write_there_and_not_here() -> None:
+    clients = Clients()
+    clients.servers[1].logins.renew({"shop": user(write=("carts", "redis-db-1"), read=("stock",))})
+    client = clients.client()
+    client.together(("SET", "stock:a", 5), ("AUTH", "shop", PASSWORD))
+    assert client.call("COPY", "stock:a", "stock:a", "DB", 1) == 1
+    assert client.call("COPY", "stock:a", "carts:a", "REPLACE", "DB", 2).startswith("NOPERM")
+    assert client.call("COPY", "stock:a", "carts:a", "DB", 16).startswith("ERR DB index is out of range")
+    client.call("SELECT", 1)
+    assert client.call("COPY", "stock:a", "stock:a", "DB", 0).startswith("NOPERM")
+    assert client.call("COPY", "stock:a", "carts:a", "DB", 0) == 1
+
+
+def test_a_pipeline_waits_for_a_copy_to_another_database() -> None:
+    client = TransactionCluster().client(1)
+    client.send(("SET", "b:x", 1), ("COPY", "b:x", "y", "DB", 1), ("GET", "redis-db-1:y"))
+    assert client.reply() == b"1"

@@ -11,6 +11,7 @@ from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel, publish
 from quorate.core import steps
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import split_name
 from quorate.core.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
@@ -69,7 +70,8 @@ class ScriptCalls:
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
-        if command.first_key and call.workspace.lacks([call.key(key) for key in command.keys(arguments)]):
+        names = command.present_names(call.connection, arguments) if command.first_key else []
+        if call.workspace.lacks([split_name(one) for one in names]):
             return _AGAIN
         return steps.immediately(execute(call, command, arguments))
 
