@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.releases.application import DAY_S
@@ -14,8 +16,8 @@ SCORES = {f"member {number}".encode(): number for number in range(1_100)}
 """Enough for a copy to build its tree in steps."""
 COUNTERS = [f"counter {number}" for number in range(300)]
 """Enough for their marks to go into a tree."""
-MARKED = ("types:deleted", "types:thinned", "types:renewed")
-"""One hash for each kind of tree: resets, removals and checkpoints."""
+MARKED = DELETED, THINNED, RENEWED = ("types:{m}deleted", "types:{m}thinned", "types:{m}renewed")
+"""One hash for each kind of tree: resets, removals and checkpoints. They have the same replicas."""
 COUNTED = KEY | {"id": {"S": "counted"}}
 
 
@@ -41,11 +43,11 @@ class Level3Contents:
             assert db.getdel("types:ticket") == b"taken"
             db.pipeline().set("locks:account", 60).set("savings:account", 40).execute()
             db.set("converted:key", "kept")
-        with nodes.redis(max(nodes.running)) as db:  # Another node than the one that counted, if there is one.
-            db.delete("types:deleted")
-            db.hincrby("types:deleted", COUNTERS[0], 1)
-            db.hdel("types:thinned", *COUNTERS[1:])
-            db.expire("types:renewed", DAY_S)
+        with another_coordinator(nodes, release, DELETED) as node, nodes.redis(node) as db:
+            db.delete(DELETED)
+            db.hincrby(DELETED, COUNTERS[0], 1)
+            db.hdel(THINNED, *COUNTERS[1:])
+            db.expire(RENEWED, DAY_S)
         nodes.run(release, "bucket", "set", "converted", "conflicts=none")
         assert count_visit(nodes, 1, "first", attempt=1) == "1"
         assert count_visit(nodes, 1, "second", attempt=1) == "2"
@@ -56,7 +58,7 @@ class Level3Contents:
                 assert db.zrange(f"{bucket}:copy", 0, -1, withscores=True) == list(SCORES.items())
             assert [db.hvals(key) for key in MARKED] == [[b"1"], [b"5"], [b"5"] * len(COUNTERS)]
             assert db.mget("types:log", "types:ticket", "converted:key") == [b"one two three", None, b"kept"]
-            assert all(0 < db.ttl(key) <= DAY_S for key in ("types:log", "types:renewed"))
+            assert all(0 < db.ttl(key) <= DAY_S for key in ("types:log", RENEWED))
             assert db.mget("locks:account", "savings:account") == [b"60", b"40"]
             assert json.loads(db.execute_command("KV.BUCKET", "converted"))["conflicts"] == "none"
         assert count_visit(nodes, node, "first", attempt=2) == "1", "the receipt answers the retry"
@@ -76,6 +78,18 @@ class Level3Contents:
             assert db.ttl("types:log") == -1
             assert not db.set("converted:key", "other", nx=True)
         assert count_visit(nodes, 1, "third", attempt=1) == "3"
+
+
+@contextmanager
+def another_coordinator(nodes: Deployment, release: Release, key: str) -> Iterator[int]:
+    """Stops the first replica of `key`, and gives another node: only resets of other nodes' sums leave marks."""
+    if nodes.running == [1]:
+        yield 1
+        return
+    first, second, *_ = (int(name[1:]) for name in nodes.document(release, "where", *key.split(":"))["preference_list"])
+    nodes.stop(first)
+    yield second
+    nodes.start(release, first)
 
 
 def count_visit(nodes: Deployment, node: int, request_id: str, attempt: int) -> str:
