@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 import pytest
@@ -81,9 +81,9 @@ def test_a_node_that_does_not_know_the_new_password_yet_stops_nobody(flavour: st
 def test_a_dead_node_does_not_get_the_time_of_a_login(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].answer = lambda *_: HANG  # type: ignore[method-assign]
-        began = time.monotonic()
+        began = monotonic()
         async with connected(flavour, cluster.seeds, password="secret"):
-            assert time.monotonic() - began < LOGIN_PATIENCE_MS / 1000
+            assert monotonic() - began < LOGIN_PATIENCE_MS / 1000
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
@@ -95,11 +95,11 @@ def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> N
         async with connected(flavour, cluster.seeds, password="secret", timeout_ms=10_000) as db:
             await db.bucket("b").put("k", b"")
             restart(cluster, refuse)
-            began = time.monotonic()
+            began = monotonic()
             for _ in range(20):
                 with pytest.raises(CallerError, match=r"^wrong password, or no such user$"):
                     await db.bucket("b").get("k")
-            assert time.monotonic() - began < 3
+            assert monotonic() - began < 3
             assert max(logins(cluster)) <= 2
 
     with FakeCluster(3, password="secret") as cluster:
