@@ -13,8 +13,7 @@ from types import TracebackType
 
 import quorate.aio
 from quorate.core.errors import QuorateError
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from tests.conftest import EVENT_TIMEOUT_S
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS
 from tests.settled import eventually
 
 PATIENCE_S = 60.0
@@ -24,9 +23,7 @@ USERS = 6
 class Users:
     """Enter it to let them begin, leave it to let them finish what they are doing."""
 
-    def __init__(
-        self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = REQUEST_TIMEOUT_DEFAULT_MS
-    ) -> None:
+    def __init__(self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = PATIENT_TIMEOUT_MS) -> None:
         self._addresses = addresses
         self._bucket = bucket
         self._timeout_ms = timeout_ms

@@ -192,13 +192,14 @@ class Cluster:
     def __init__(self, plan: LocalCluster, patient: bool = False) -> None:
         self.plan = plan
         self.members: list[Member] = plan.cluster.ring.members
-        options = []
+        self.options: list[str] = []
+        """Of `quorate start`: they make a further node as patient as these."""
         if patient:
             config = plan.path.with_suffix(".toml")
             config.write_text(f"request_timeout_ms = {PATIENT_TIMEOUT_MS}\n")
-            options = ["--config", str(config)]
+            self.options = ["--config", str(config)]
         self._nodes = {
-            member.number: NodeProcess([*plan.start_command(member), *options], plan.path / f"{member.name}.log")
+            member.number: NodeProcess([*plan.start_command(member), *self.options], plan.path / f"{member.name}.log")
             for member in self.members
         }
 

@@ -16,7 +16,7 @@ from redis import ResponseError
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import OUTCOME_UNKNOWN, UNAVAILABLE
 from quorate.core.errors import OutcomeUnknown, Unavailable
-from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, run_cli
 
 T = TypeVar("T")
 
@@ -28,6 +28,11 @@ def make_patient(ports: Iterable[int], password: str | None = None) -> None:
     for port in ports:
         with Link(f"127.0.0.1:{port}", password) as link:
             link.command("CONFIG", "SET", "request_timeout_ms", PATIENT_TIMEOUT_MS)
+
+
+def run_patiently(*arguments: str) -> subprocess.CompletedProcess[bytes]:
+    """Run `quorate get` or `put` with that time limit, for nodes that the test does not start itself."""
+    return run_cli(*arguments, "--timeout-ms", str(PATIENT_TIMEOUT_MS))
 
 
 def answered(request: Callable[[], T]) -> T:

@@ -1,8 +1,10 @@
-"""The promise on real processes: five nodes, N=3, R=W=2, the default deadline of a second, and no write ever fails.
+"""The promise on real processes: five nodes, N=3, R=W=2, and no write ever fails.
 
 Each test breaks something while users go on, mends it, and then asks three things: was any user refused or lied to, is
 every acknowledged write there, and are all replicas of it the same without anybody having read it. How fast all of it
-is belongs to `benchmarks/availability.py`; here nothing depends on the speed of the machine.
+is belongs to `benchmarks/availability.py`, and to the simulated cluster of
+`tests/regressions/test_one_slow_node_freezes_the_cluster.py`. Here requests are patient, and a fault lasts until enough
+of them have succeeded.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import pytest
 import quorate
 from quorate.cli.connections.link import Link
 from tests.background_load import Users
-from tests.conftest import Cluster, clusters
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, clusters
 from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home
 
 pytestmark = pytest.mark.integration
@@ -31,7 +33,7 @@ SAMPLE = 200
 def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running cluster of five nodes; every test leaves it whole."""
     for make in clusters(tmp_path_factory.mktemp("five")):
-        yield make(5)
+        yield make(5, patient=True)
 
 
 def live_through(cluster: Cluster, bucket: str, trouble: Callable[[Users], None]) -> None:
@@ -49,7 +51,7 @@ def live_through(cluster: Cluster, bucket: str, trouble: Callable[[Users], None]
         sample = [f"{bucket}:{key}" for key in keys[::step]]
         # A coordinator that was killed may have told two of three replicas. Anti-entropy tells the third.
         eventually("all replicas hold the same", lambda: differing(link, sample) == [])
-    with quorate.connect(cluster.address(2), timeout_ms=5_000) as db:
+    with quorate.connect(cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         orders = db.bucket(bucket)
         lost = {key: value for key, value in users.written.items() if orders.get(key).value != value}
     assert lost == {}
@@ -100,7 +102,8 @@ def test_a_crawling_node(five: Cluster) -> None:
     """It runs a few milliseconds of every hundred: it answers everything, far too late."""
 
     def trouble(users: Users) -> None:
-        for _ in range(CRAWL_TURNS):
+        turns, enough = count(), len(users.written) + 100
+        while not users.failures and (next(turns) < CRAWL_TURNS or len(users.written) < enough):
             five.node(2).stop()
             time.sleep(0.1)
             five.node(2).cont()

@@ -1,4 +1,7 @@
-"""The Python clients and a cluster that is 100 ms away, one way. The nodes are beside each other."""
+"""The Python clients and a cluster that is 100 ms away, one way. The nodes are beside each other.
+
+`tests/unit/client/test_distance.py` shows that the default time limit is enough at this distance.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ import quorate.aio
 from quorate.cli.nodes.local_cluster import LocalCluster
 from quorate.core.ring.ring import Member
 from quorate.server.cluster.cluster_file import write_cluster_file
-from tests.conftest import Cluster, plan_on_free_ports
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports
 from tests.long_lines import LongLines
 
 pytestmark = pytest.mark.integration
@@ -45,7 +48,7 @@ def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
         known = msgspec.structs.replace(plan.cluster, ring=msgspec.structs.replace(ring, members=members))
         write_cluster_file(plan.cluster_path, known)
         listening = {member.number: member.client_address for member in ring.members}
-        cluster = Cluster(FarCluster(plan.path, known, created=True, listening=listening))
+        cluster = Cluster(FarCluster(plan.path, known, created=True, listening=listening), patient=True)
         try:
             cluster.start()
             yield cluster
@@ -54,8 +57,8 @@ def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
             sys.stderr.write(cluster.logs())
 
 
-def test_default_settings_do_for_the_synchronous_client(far_cluster: Cluster) -> None:
-    with quorate.connect(far_cluster.addresses) as db:
+def test_the_synchronous_client_outlasts_a_killed_node(far_cluster: Cluster) -> None:
+    with quorate.connect(far_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         assert db.ring().version == 1, "the nodes have kept their addresses"
         bucket = db.bucket("b")
         for number in range(5):
@@ -66,9 +69,9 @@ def test_default_settings_do_for_the_synchronous_client(far_cluster: Cluster) ->
             bucket.put(f"k{number}", number)
 
 
-def test_default_settings_do_for_the_asynchronous_client(far_cluster: Cluster) -> None:
+def test_the_asynchronous_client_outlasts_a_paused_node(far_cluster: Cluster) -> None:
     async def main() -> None:
-        async with quorate.aio.connect(far_cluster.addresses) as db:
+        async with quorate.aio.connect(far_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("b")
             await asyncio.gather(*(bucket.put(f"k{number}", number) for number in range(40)))
             while any(node.in_doubt for node in db._calls._session.router.nodes.values()):

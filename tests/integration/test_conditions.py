@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
+from time import monotonic
 from typing import Any
 
 import pytest
 
 import quorate
 from quorate.core.errors import CallerError, ConditionNotMet, LockNotHeld
-from tests.conftest import Cluster
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.unit.client_flavours import connected
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -21,7 +22,7 @@ Play = Callable[[Callable[[Any], Awaitable[None]]], None]
 
 @pytest.fixture(scope="module")
 def nodes(shared_cluster: Cluster) -> Cluster:
-    with quorate.connect(shared_cluster.address(1)) as db:
+    with quorate.connect(shared_cluster.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         db.bucket("names").configure(conflicts="none")
     return shared_cluster
 
@@ -39,7 +40,7 @@ def play(request: pytest.FixtureRequest, nodes: Cluster) -> Iterator[Play]:
         asyncio.run(main())
 
     yield run
-    with quorate.connect(nodes.address(1)) as db:
+    with quorate.connect(nodes.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         names = db.bucket("names")
         for key in ("ann", "visits"):
             names.delete(key)
@@ -99,9 +100,11 @@ def test_one_client_holds_a_lock_and_its_tokens_grow(play: Play) -> None:
         names = db.bucket("names")
         tokens = []
         for _ in range(3):
+            began_s = monotonic()
             async with names.lock("job") as lock:
                 tokens.append(lock.token)
-                assert 8 < lock.seconds_left <= 10
+                left_s = lock.seconds_left
+                assert 10 - (monotonic() - began_s) <= left_s <= 10
                 with pytest.raises(LockNotHeld, match=r"is held by .*, process"):
                     await names.lock("job", timeout=0).acquire()
                 await lock.extend()
@@ -132,10 +135,12 @@ def test_a_lock_that_was_lost_is_left_alone(play: Play) -> None:
 
         expired = names.lock("lost", ttl=1)
         await expired.acquire()
-        while await names.get("lost"):
+        while ended := await names.get("lost"):
             pass
         await expired.extend()
-        assert await names.get("lost")
+        renewed = await names.get("lost")
+        assert renewed.context != ended.context
+        assert renewed or not expired.seconds_left, "only its next expiry can have removed it"
         await expired.release()
 
         overtaken = names.lock("lost", ttl=1)

@@ -47,7 +47,7 @@ class Writer:
 
 @pytest.fixture
 def grown(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, list[Newcomer]]]:
-    cluster = make_cluster(1, "rocksdb")
+    cluster = make_cluster(1, "rocksdb", patient=True)
     newcomers = [Newcomer(cluster, number) for number in (2, 3)]
     try:
         yield cluster, newcomers
@@ -62,7 +62,7 @@ def test_writes_go_on_while_a_cluster_of_one_grows(grown: tuple[Cluster, list[Ne
     writer = Writer(cluster.address())
     try:
         for node in newcomers:
-            node.start(*node.flags).wait_for("waiting")
+            node.start(*node.flags, *cluster.options).wait_for("waiting")
             joined = cluster.cli("join", node.name, "--yes", "--json")
             assert joined.returncode == 0, joined.stderr
     finally:

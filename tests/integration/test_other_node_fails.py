@@ -27,7 +27,7 @@ def work(client: redis.Redis, worker: int, under_way: Event) -> None:
         item, name = b"%d" % done, f"safe:{worker}"
         assert client.incr(f"{name}:count") == done + 1
         assert client.rpush(f"{name}:queue", item) == 1
-        assert client.blpop([f"{name}:queue"], 1) == (f"{name}:queue".encode(), item)
+        assert client.blpop([f"{name}:queue"], 20) == (f"{name}:queue".encode(), item)
         assert client.sadd(f"{name}:set", item) == 1
         assert client.getset(f"{name}:last", item) == (b"%d" % (done - 1) if done else None)
         assert client.set(f"{name}:once{done}", item, nx=True)
@@ -52,8 +52,7 @@ def wait_until_it_serves(client: redis.Redis) -> None:
 
 @pytest.mark.parametrize("fault", ["kill", "stop", "terminate"])
 def test_no_error_and_exact_totals(make_cluster: MakeCluster, fault: str) -> None:
-    # Each write needs both survivors, and either may stall. Only a stopped node is found out by a time limit.
-    cluster = make_cluster(patient=fault != "stop")
+    cluster = make_cluster(patient=True)  # Each write needs both survivors, and either may stall.
     succeeded(cluster, "bucket", "set", "safe", "conflicts=none")
     clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]
     under_way = Event()
@@ -69,7 +68,7 @@ def test_no_error_and_exact_totals(make_cluster: MakeCluster, fault: str) -> Non
             cluster.node(3).cont()  # It finds the first attempts in its sockets.
         else:
             cluster.restart(3)
-        with redis.Redis.from_url(f"redis://{cluster.address(3)}") as returned:
+        with redis.Redis.from_url(f"redis://{cluster.address(3)}", socket_timeout=30) as returned:
             wait_until_it_serves(returned)
             assert returned.get("safe:shared") == b"%d" % (WORKERS * ROUNDS)
             assert [returned.get(f"safe:{worker}:count") for worker in range(WORKERS)] == [b"%d" % ROUNDS] * WORKERS

@@ -10,13 +10,16 @@ import signal
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from quorate.cli.exit_codes import UNAVAILABLE
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port, run_cli
+from tests.patience import run_patiently
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -101,14 +104,14 @@ def test_a_cluster_starts_serves_stops_and_resumes(up: Callable[..., Up]) -> Non
     first = up(port)
     ready = first.wait_for("ready")
     assert ready["nodes"] == {f"n{i}": f"127.0.0.1:{port + i}" for i in (1, 2, 3)}
-    assert run_cli("put", "b", "k", "kept", "--node", ready["nodes"]["n1"]).returncode == 0
+    assert run_patiently("put", "b", "k", "kept", "--node", ready["nodes"]["n1"]).returncode == 0
     assert first.end(signal.SIGINT) == 0
     assert "Stopped cleanly." in first.log()
     for pid in first.pids.values():
         wait_until_gone(pid)
     again = up(None)
     ready = again.wait_for("ready")
-    assert run_cli("get", "b", "k", "--node", ready["nodes"]["n3"]).stdout == b"kept"
+    assert run_patiently("get", "b", "k", "--node", ready["nodes"]["n3"]).stdout == b"kept"
     assert again.end(signal.SIGTERM) == 0
     assert "unclean" not in again.log()
 
@@ -133,7 +136,7 @@ def test_a_node_that_dies_is_named_and_not_restarted_and_can_be_brought_back(up:
     nodes = running.wait_for("ready")["nodes"]
     os.kill(running.pids["n2"], signal.SIGKILL)
     assert running.wait_for("exited") == {"event": "exited", "name": "n2", "exit_code": -signal.SIGKILL}
-    assert run_cli("put", "b", "k", "v", "--node", nodes["n1"]).returncode == 0
+    assert run_patiently("put", "b", "k", "v", "--node", nodes["n1"]).returncode == 0
     revive = re.search(r"Bring it back with: quorate (.*)", running.log())
     assert "n2 ended (killed by SIGKILL) and is not restarted; n1, n3 still running." in running.log()
     assert revive is not None
@@ -142,10 +145,9 @@ def test_a_node_that_dies_is_named_and_not_restarted_and_can_be_brought_back(up:
         assert node.stdout is not None
         assert json.loads(node.stdout.readline())["event"] == "ready"
         # It serves at once, and reads need a second node: its peers connect when they next try.
-        for _ in range(30):
-            done = run_cli("get", "b", "k", "--node", nodes["n2"])
-            if done.returncode != 5:
-                break
+        get = partial(run_patiently, "get", "b", "k", "--node", nodes["n2"])
+        eventually("its peers have connected", lambda: get().returncode != UNAVAILABLE)
+        done = get()
         assert done.stdout == b"v", done.stderr
     finally:
         node.terminate()
@@ -236,7 +238,7 @@ def test_local_nodes_are_controlled_through_any_of_them(up: Callable[..., Up]) -
         return http(by, "POST", f"/v1/local/{node}/{action}")[0]
 
     def put(node: str, *options: str) -> int:
-        return run_cli("put", "carts", "alice", "milk", "--node", addresses[node], *options).returncode
+        return run_patiently("put", "carts", "alice", "milk", "--node", addresses[node], *options).returncode
 
     def report(seen_by: str, node: str) -> str:
         status, document = http(seen_by, "GET", "/v1/cluster")

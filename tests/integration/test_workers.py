@@ -15,6 +15,7 @@ import pytest
 from quorate.cli.nodes.local_cluster import base_port
 from tests.conftest import EVENT_TIMEOUT_S, QUORATE, MakeCluster, NodeProcess, free_base_port, run_cli
 from tests.integration.test_up import Up, wait_until_gone
+from tests.patience import make_patient, run_patiently
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -85,11 +86,17 @@ def listen(port: int) -> list[str]:
 
 
 def get(address: str, key: str) -> bytes:
-    return run_cli("get", "b", key, "--node", address).stdout
+    return run_patiently("get", "b", key, "--node", address).stdout
 
 
 def put(address: str, key: str, value: str) -> int:
-    return run_cli("put", "b", key, value, "--node", address).returncode
+    return run_patiently("put", "b", key, value, "--node", address).returncode
+
+
+def host_lines(address: str) -> list[list[str]]:
+    """The words of each host's line in `quorate status`."""
+    lines = run_cli("status", "--node", address).stdout.decode().splitlines()
+    return [line.split() for line in lines if line.startswith(" n") and "127.0.0.1" in line]
 
 
 def test_workers_are_started_watched_stopped_and_resumed_as_one(host: Callable[..., Host]) -> None:
@@ -97,6 +104,7 @@ def test_workers_are_started_watched_stopped_and_resumed_as_one(host: Callable[.
     first = host("--name", "n7", "--workers", "3", "--new-cluster", "--partitions", "16", *listen(port))
     addresses = first.wait_ready()
     assert addresses == {f"n7.{i}": f"127.0.0.1:{port + i}" for i in (1, 2, 3)}
+    make_patient([port + 1])
     assert put(addresses["n7.1"], "k", "kept") == 0
     assert get(addresses["n7.3"], "k") == b"kept"
 
@@ -138,12 +146,12 @@ def test_workers_do_not_outlive_the_process_that_started_them(host: Callable[...
 def test_a_host_joins_by_one_plan_and_ends_when_it_has_left(
     make_cluster: MakeCluster, host: Callable[..., Host]
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(patient=True)
     assert cluster.cli("put", "b", "k", "v").returncode == 0
     port = base_port(cluster.plan.cluster) + 50
     joining = host(
         *("--name", "n4", "--workers", "2", "--cluster", str(cluster.plan.cluster_path)),
-        *("--join", cluster.members[0].peer_address, *listen(port)),
+        *("--join", cluster.members[0].peer_address, *listen(port), *cluster.options),
     )
     assert {joining.wait_for("waiting")["name"] for _ in range(2)} == {"n4.1", "n4.2"}
     joined = cluster.cli("join", "n4", "--yes")
@@ -166,16 +174,16 @@ def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., Up]) -> No
     nodes = running.wait_for("ready")["nodes"]
     names = ["n1.1", "n1.2", "n2.1", "n2.2", "n3.1", "n3.2"]
     assert nodes == {name: f"127.0.0.1:{port + i}" for i, name in enumerate(names, start=1)}
+    make_patient(range(port + 1, port + 7))
     for key in ("a", "b", "c", "d"):
         assert put(nodes["n1.1"], key, "v") == 0
         where = json.loads(run_cli("where", "b", key, "--json", "--node", nodes["n2.2"]).stdout)
         assert sorted(name[:2] for name in where["preference_list"]) == ["n1", "n2", "n3"]
-    lines = run_cli("status", "--node", nodes["n1.1"]).stdout.decode().splitlines()
-    shown = [line.split() for line in lines if line.startswith(" n") and "127.0.0.1" in line]
-    assert [(line[0], " ".join(line[1:6])) for line in shown] == [
-        ("n1", "up (2 of 2) itself,"), *((name, "up (2 of 2) up,") for name in ("n2", "n3"))
-    ]  # fmt: skip
-    assert f"127.0.0.1:{port + 1}-{port + 2}" in shown[0]
+
+    # After a stall, a worker counts as slow for a while.
+    healthy = ["n1 up (2 of 2) itself,", "n2 up (2 of 2) up,", "n3 up (2 of 2) up,"]
+    eventually("each host has a line", lambda: [" ".join(line[:6]) for line in host_lines(nodes["n1.1"])] == healthy)
+    assert f"127.0.0.1:{port + 1}-{port + 2}" in host_lines(nodes["n1.1"])[0]
     each = run_cli("status", "--workers", "--node", nodes["n1.1"]).stdout.decode()
     assert all(f" {name} " in each for name in names)
 
@@ -199,8 +207,9 @@ def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., Up]) -> No
 
 
 def test_a_cluster_of_one_host_keeps_one_copy_and_more_on_different_workers_if_asked(up: Callable[..., Up]) -> None:
-    running = up(free_base_port(), "--nodes", "1", "--workers", "3")
-    nodes = running.wait_for("ready")["nodes"]
+    port = free_base_port()
+    nodes = up(port, "--nodes", "1", "--workers", "3").wait_for("ready")["nodes"]
+    make_patient(range(port + 1, port + 4))
     assert put(nodes["n1.1"], "k", "v") == 0
 
     def replicas() -> list[str]:
