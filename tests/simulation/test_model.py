@@ -291,11 +291,40 @@ def test_a_put_outlives_a_context_that_covers_it_only_until_it_is_answered(
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("put", ["SET a → 'OK'", "twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
+@pytest.mark.parametrize(
+    "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
+)
+def test_a_put_comes_after_a_write_that_read_it_only_until_it_is_answered(conflicts: str, put: str, write: str) -> None:
+    def undone(put_ended: int) -> list[str]:
+        raced = [f"2 3-{put_ended}: {put}", f"2 5-8: {write}"]
+        return ["1 1-2: twin SET a → 'OK'", *raced, "3 20-21: KV.GET → [('a', '', 0)]"]
+
+    assert allowed(conflicts, undone(put_ended=6))
+    assert not allowed(conflicts, undone(put_ended=4))
+    assert not allowed("none", undone(put_ended=6))
+
+
+@pytest.mark.parametrize("copy", ["twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
+def test_a_copied_collection_does_not_return_after_a_delete(copy: str) -> None:
+    raced = ["1 1-2: twin SADD a → 1", f"2 3-6: {copy}", "2 5-8: DEL → 1"]
+    assert allowed("siblings", [*raced, "3 20-21: SCARD → 0"])
+    assert not allowed("siblings", [*raced, "3 20-21: SCARD → 1"])
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
 def test_a_value_that_was_taken_during_its_put_does_not_return(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert allowed(conflicts, raced)
     assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
+
+
+@pytest.mark.parametrize("take", ["GETDEL", "GETSET b"])
+def test_a_put_can_return_after_a_change_of_its_lifetime_but_not_after_it_was_taken(take: str) -> None:
+    raced = ["1 1-9: SET a → 'OK'", "1 2-3: PEXPIRE 900 → 1", "1 4-5: PEXPIRETIME → 902"]
+    assert allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
+    assert not allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -315,12 +344,13 @@ def test_a_put_that_returns_beside_a_write_with_a_context_counts_each_increment_
     assert [number for number in (105, 120, 125, 220) if allowed("siblings", [*raced, last.format(number)])] == [120]
 
 
-def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answered() -> None:
+@pytest.mark.parametrize("delete", ["DEL → 1", "PEXPIREAT 1 → 1"])
+def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answered(delete: str) -> None:
     puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
     one = "KV.GET → [('b', '', 0)]"
-    assert allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 8-9: {one}"])
-    assert not allowed("siblings", [*puts, "1 7-20: DEL → 1", f"1 21-22: {one}"])
-    assert not allowed("siblings", [*puts, "2 7-20: DEL → 1", f"2 8-9: {one}"]), "all replicas held both"
+    assert allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 8-9: {one}"])
+    assert not allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 21-22: {one}"])
+    assert not allowed("siblings", [*puts, f"2 7-20: {delete}", f"2 8-9: {one}"]), "all replicas held both"
 
 
 def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_nothing() -> None:

@@ -40,7 +40,10 @@ NO_TOTALS: Final = commands.Error("ERR no totals")
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
-_REPLACEMENTS: Final = frozenset({"SET", "KV.PUT", "DEL", "KV.DEL", "HSET", "ZADD"})
+_PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
+"""COPY and RENAME write a string with an ordinary put."""
+_REPLACEMENTS: Final = _PUTS | {"DEL", "KV.DEL", "PEXPIREAT", "HSET", "ZADD"}
+"""PEXPIREAT is a DEL if its time has passed."""
 _LIFETIME_COMMANDS: Final = frozenset({"PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX"})
 
 
@@ -162,10 +165,24 @@ def explain(history: Sequence[Operation]) -> Verdict:
     # A put that is not answered yet can return after a write that replaced it: its second round writes it again.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_return(put, parts):
-            again = replace(put, follows=put, name=object())
-            if (other := _Search([*parts, again]).verdict()).unexplained is None:
+            rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
+            if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
     return verdict
+
+
+def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
+    name, source, target, *_ = put.commands[0]
+    # A move removes its source only afterwards. GET fails on a collection, which is written once.
+    copy = (("COPY", source, target, "REPLACE"), ("GET", source))
+    first = replace(put, commands=copy if name in ("COPY", "RENAME") else put.commands, any_reply=True, name=object())
+    return first, replace(put, follows=first)
+
+
+def _takes(write: Operation, put: Operation) -> bool:
+    """Did it take the put's value? Then that cannot return afterwards."""
+    is_taker = write.commands[0][0] in ("GETDEL", "GETSET") and write.edits_in_one_step and write.follows is None
+    return is_taker and write.replies == [put.commands[0][2]]
 
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
@@ -188,21 +205,22 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
     """Is it a put without a context, during which another write may have read and replaced its value?"""
     words = put.commands[0]
-    if put.decided or words[0] not in ("SET", "KV.PUT") or "CTX" in words or put.keeps_lifetime:
+    if put.decided or words[0] not in _PUTS or "CTX" in words or put.keeps_lifetime:
         return False
-    if put.known and put.replies != ["OK"]:
+    if put.known and put.replies not in (["OK"], [1]):
         return False
-    others = [one for one in history if _replaces_what_it_read(one)]
+    others = [one for one in history if one is not put and _replaces_what_it_read(one)]
     return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in others)
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """Is it an edit of a string, a write with a context, or a DEL that removed something? Below feature level 3,
-    commands that take the value count too."""
+    """Is it an edit of a string, a write with a context, or a DEL or change of the lifetime that found something? Below
+    feature level 3, commands that take the value count too."""
     words = write.commands[0]
+    has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     if words[0] in ("GETDEL", "GETSET", "RENAME"):
-        return not write.edits_in_one_step and any(isinstance(reply, str) for reply in write.replies or ())
-    return write.keeps_lifetime or "CTX" in words or (words[0] == "DEL" and write.replies == [1])
+        return has_found and not write.edits_in_one_step
+    return write.keeps_lifetime or "CTX" in words or (has_found and words[0] in ("DEL", *_LIFETIME_COMMANDS))
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
