@@ -69,6 +69,11 @@ def test_the_search_revisits_a_guess_that_is_read_many_rounds_later() -> None:
 
 
 @pytest.mark.slow
+def test_the_search_revisits_a_choice_within_a_command() -> None:
+    assert run(38_002_833, MIXED).violations == []
+
+
+@pytest.mark.slow
 def test_a_rebuilt_region_is_lost_only_after_the_others_have_dropped_its_keys() -> None:
     assert run(38_000_301, MIXED).violations == []
 

@@ -7,6 +7,7 @@ reply `?` is an unknown outcome. In a bucket such as `none to siblings`, the reg
 from __future__ import annotations
 
 import ast
+from itertools import permutations
 
 import pytest
 
@@ -364,6 +365,12 @@ def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_not
     assert not allowed("siblings", [*read, here], paged=True)
     assert not allowed("siblings", [*read, "1 5-6 eu: HSET b 1 → 1", here], paged=True)
     assert not allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
+
+
+def test_the_search_finds_the_order_of_appends_with_unknown_outcomes() -> None:
+    appends = ["1 1-2: SET a → 'OK'", "2 3-4: APPEND b → 2", *(f"2 3-5: APPEND {more} → ?" for more in "cde")]
+    for order in permutations("cde"):
+        assert allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
 
 
 def test_a_watched_increment_does_not_break_its_own_condition() -> None:

@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from itertools import combinations, islice
@@ -294,7 +294,7 @@ class _Search:
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read, even before a change of `conflicts`.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
-        self._failed: set[tuple[int, State, _Recent]] = set()
+        self._failed: set[tuple[int, State, _Recent, bool]] = set()
         self._steps = self._reached = 0
         self._restarts: dict[int, int] = {}
         self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
@@ -320,8 +320,12 @@ class _Search:
         allowed = {repr(replies): replies for replies, _ in islice(self._outcomes(number, common, recent), 100)}
         return Verdict(True, self._history[number], tuple(allowed.values()))
 
-    def _extend(self, done: int, common: State, recent: _Recent) -> bool:
-        """Can the rest be explained? `common` is the state that all remaining operations see."""
+    def _extend(self, done: int, common: State, recent: _Recent, serial_round: int | None = None) -> bool:
+        """Can the rest be explained? `common` is the state that all remaining operations see.
+
+        In `serial_round`, each write sees all that it can. There are few such explanations, so a round in which the
+        search has been stuck gets them first, in every order.
+        """
         common, recent = self._fold(done, common, recent)
         while (with_reads := self._with_reads(done, common, recent)) != done:
             done, unfolded = with_reads, recent
@@ -330,20 +334,29 @@ class _Search:
                 break
         if not self._known & ~done:
             return True
-        if (done, common, recent) in self._failed:
-            return False
         ready = self._ready(done)
+        round = self._history[ready[0]].round
+        serial = round == serial_round
+        if (done, common, recent, serial) in self._failed:
+            return False
         progress = (done & self._known).bit_count()
         if progress > self._reached:
             self._reached, self._steps = progress, 0
         if progress > self._furthest[0] and self._history[ready[0]].known:
             self._furthest = progress, ready[0], common, recent
+        if not serial and round in self._restarts and self._extend(done, common, recent, round):
+            return True
         for number, happens in self._moves(ready, done):
-            for state in self._explanations(number, common, recent) if happens else (None,):
+            states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
+            if serial:  # The bad guess may be a choice within a command, too.
+                states = list(states)
+                Random(self._restarts[round] + done).shuffle(states)
+            for state in states:
                 stages = () if state is None else self._stages(number, state, common, recent)
-                if self._extend(done | 1 << number, common, (*recent, *((number, one) for one in stages))):
+                after = (*recent, *((number, one) for one in stages))
+                if self._extend(done | 1 << number, common, after, round if serial else None):
                     return True
-        self._failed.add((done, common, recent))
+        self._failed.add((done, common, recent, serial))
         return False
 
     def _moves(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
@@ -403,11 +416,11 @@ class _Search:
                 common = common.merge(state)
         return (common, tuple(sorted(rest, key=lambda entry: entry[0]))) if rest else (State(common.facts), ())
 
-    def _explanations(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
+    def _explanations(self, number: int, common: State, recent: _Recent, serial: bool = False) -> Iterator[State]:
         """The states that an operation can leave if it replies as it did."""
         operation = self._history[number]
         found = set()
-        for replies, state in self._outcomes(number, common, recent):
+        for replies, state in self._outcomes(number, common, recent, serial):
             if operation.any_reply:
                 fits = not any(isinstance(reply, commands.Error) for reply in replies or ())
             else:
@@ -416,11 +429,13 @@ class _Search:
                 found.add(state)
                 yield state
 
-    def _outcomes(self, number: int, common: State, recent: _Recent) -> Iterator[tuple[list[object] | None, State]]:
+    def _outcomes(
+        self, number: int, common: State, recent: _Recent, serial: bool = False
+    ) -> Iterator[tuple[list[object] | None, State]]:
         siblings = {
             fact for state in (common, *(state for _, state in recent)) for fact in state.facts if is_text(fact)
         }
-        for view in self._views(number, common, recent):
+        for view in islice(self._views(number, common, recent), 1 if serial else None):
             yield from every_way(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
 
     def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
