@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of
 from quorate.core.cells import EXPIRY, has_names
-from quorate.core.changes import ASSIGN, IF_KEY_PRESENT, Change
+from quorate.core.changes import ADDED, ASSIGN, IF_KEY_PRESENT, Change
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS
@@ -151,9 +151,13 @@ class LifetimeOperation:
             elif self._result.siblings and self._coordinator.view.metadata.level == 1:
                 self._on_result = partial(_after_first_write, self._on_result)
                 self.start()
+            elif result.outcomes == (ADDED,) and not request.expiry_ms and not has_ttl:
+                # The lifetime that was read has ended or was replaced, and the key's new value had none to remove.
+                self._reply(replace(self._result, done=False))
             else:
                 self._reply(self._result)
 
+        has_ttl = self._coordinator.view.bucket(request.bucket).ttl_ms > 0
         put = PutRequest(request.bucket, request.key, changes=(change,), timeout_ms=self._left_ms())
         self._coordinator.put(put, on_changed)
 
