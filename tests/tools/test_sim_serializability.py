@@ -8,6 +8,7 @@ from itertools import permutations
 import pytest
 
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.transactions.appends import after_blackout
 from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
 
 
@@ -128,3 +129,17 @@ def test_it_agrees_with_a_search_of_all_orders() -> None:
         verdicts.append(_has_a_serial_order(history))
         assert verdicts[-1] == (not anomalies(history)), "\n".join(map(str, history))
     assert 200 < sum(verdicts) < 800
+
+
+@pytest.mark.parametrize(
+    ("is_allowed", "history"),
+    [
+        (True, [did(X1), did(saw("x", 1))]),
+        (False, [did(X1, at=LATER)]),
+        (False, [did(X1, Y1)]),
+        (False, [did(X1), did(saw("x", 1), Y1, Append("z", 1)), did(saw("y", 1), saw("z", 1), at=LAST)]),
+    ],
+    ids=["one key", "afterwards", "two keys", "read by a transaction on two keys"],
+)
+def test_what_a_blackout_may_take(is_allowed: bool, history: list[Transaction]) -> None:
+    assert (not anomalies(after_blackout([*history, did(saw("x"), at=LAST)], 15))) == is_allowed

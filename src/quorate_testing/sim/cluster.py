@@ -297,7 +297,7 @@ class Cluster:
         """End the process at once. Its operating system lives on and keeps what was written."""
         self._end(self.machines[number], silently=False)
 
-    def lose_power(self, number: int) -> int:
+    def lose_power(self, number: int, loses_all: bool = False) -> int:
         """Stop the whole machine. Returns how many unsynced batches are gone."""
         machine = self.machines[number]
         self._end(machine, silently=True)
@@ -305,7 +305,7 @@ class Cluster:
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
         machine.forgetful = True  # Until its peers have vouched for it.
-        return machine.disk.lose_power()
+        return machine.disk.lose_power(loses_all)
 
     def wipe(self, number: int) -> None:
         """Stop the process and give the machine an empty disk."""

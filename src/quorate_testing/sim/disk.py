@@ -169,9 +169,9 @@ class Disk:
         self.write_back()
         return SimEngine(self, process, report)
 
-    def lose_power(self) -> int:
-        """Forget a random number of the last unsynced batches; returns how many."""
-        lost = self._rng.below(len(self._undo) + 1)
+    def lose_power(self, loses_all: bool = False) -> int:
+        """Forget a random number of the last unsynced batches, or all; returns how many."""
+        lost = len(self._undo) if loses_all else self._rng.below(len(self._undo) + 1)
         for _ in range(lost):
             for space, key, value in reversed(self._undo.pop()):
                 self._set(space, key, value)

@@ -14,6 +14,7 @@ ONE_DOWN: Final = "one down"
 DAYS: Final = "days"
 BIT_FLIP: Final = "bit flip"
 BAD_BLOCK: Final = "bad block"
+BLACKOUT: Final = "blackout"
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -63,7 +64,7 @@ KINDS: Final = (
     *OF_REGIONS,
 )
 """Those that a run draws from by default."""
-ALL_KINDS: Final = (*KINDS, BAD_BLOCK)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT)
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:

@@ -36,9 +36,10 @@ class ProcessFaults:
         }
 
     def _back(self, number: int, rng: SeededRng) -> None:
-        self._scene.later(_absence_ms(rng), lambda: self._start(number))
+        self._scene.later(_absence_ms(rng), lambda: self.start(number))
 
-    def _start(self, number: int) -> None:
+    def start(self, number: int) -> None:
+        """Start a member's process, unless it runs or is to stay away."""
         machine = self._scene.cluster.machines[number]
         if machine.returns and not machine.held:
             self._scene.cluster.start(number)
@@ -116,7 +117,7 @@ class ProcessFaults:
                 self._scene.cluster.kill(victim)
                 self._scene.later(rng.uniform(20.0, 200.0), lambda: again(left))
             elif not machine.up:
-                self._start(victim)
+                self.start(victim)
                 self._scene.later(rng.uniform(50.0, 1_500.0), lambda: again(left - 1))
 
         again(times)

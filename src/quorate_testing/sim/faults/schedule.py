@@ -14,7 +14,16 @@ from quorate_testing.sim.disk import Picture
 from quorate_testing.sim.faults.bad_blocks import BadBlocks
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.hardware import HardwareFaults
-from quorate_testing.sim.faults.kinds import ALL_KINDS, DAYS, MEMBERSHIP, OF_REGIONS, PROPERTIES, SET_BACK, enabled
+from quorate_testing.sim.faults.kinds import (
+    ALL_KINDS,
+    BLACKOUT,
+    DAYS,
+    MEMBERSHIP,
+    OF_REGIONS,
+    PROPERTIES,
+    SET_BACK,
+    enabled,
+)
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -45,7 +54,7 @@ class Faults:
         self._named = {"f": 0, "d": 0}
         """The first letter of names → how many there were."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
-        others = (DAYS, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
+        others = (BLACKOUT, DAYS, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
         self._days = Days(cluster, workload)
         self.processes = ProcessFaults(scene)
@@ -64,7 +73,7 @@ class Faults:
             **RegionFaults(scene, self.processes).injectors(),
             DAYS: self._begin_days,
         }
-        assert {*self._inject, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
+        assert {*self._inject, BLACKOUT, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
 
     def start(self) -> None:
         self.scene.running = True

@@ -99,6 +99,8 @@ class Appends:
             part = plan[first : first + AUDITED_TOGETHER]
             if (yield from self._record(history, part, table.multi(_commands(part)))).outcome != OK:
                 return False
+        if table.blackout_us >= 0:
+            history = after_blackout(history, table.blackout_us)
         for anomaly in anomalies(history)[:ANOMALIES_SHOWN]:
             table.violated(CHECK, f"{anomaly.kind}: {anomaly.evidence}")
         return True
@@ -110,6 +112,31 @@ def _for_backup(transaction: Transaction, began_us: int) -> Transaction:
         return transaction
     appends = [Append(step.key, step.element) for step in transaction.steps if isinstance(step, Append)]
     return replace(transaction, steps=[*appends], outcome=UNKNOWN)
+
+
+def after_blackout(history: Sequence[Transaction], blackout_us: int) -> list[Transaction]:
+    """What must still hold of a history that ends with a read of each key.
+
+    A transaction that wrote one key before the blackout may be lost, even if it was read. One that wrote several keys
+    must stay, and so must all that it has read.
+    """
+    last = {step.key: step.elements for one in history for step in one.steps if isinstance(step, Read)}
+    lost: set[int] = set()
+    found = list(history)
+    for place, one in enumerate(history):
+        appends = [Append(step.key, step.element) for step in one.steps if isinstance(step, Append)]
+        if one.began_us <= blackout_us and one.outcome != FAILED and _keys_written(one) == 1:
+            found[place] = replace(one, steps=[*appends], outcome=UNKNOWN)
+            lost.update(step.element for step in appends if step.element not in last[step.key])
+    for place, one in enumerate(found):
+        if one.began_us <= blackout_us and not _keys_written(one):
+            steps = [step for step in one.steps if isinstance(step, Read) and lost.isdisjoint(step.elements)]
+            found[place] = replace(one, steps=[*steps])
+    return found
+
+
+def _keys_written(transaction: Transaction) -> int:
+    return len({step.key for step in transaction.steps if isinstance(step, Append)})
 
 
 def _key(number: int) -> str:

@@ -64,6 +64,8 @@ class Table:
         """`backup_began_us`: the keys are those of a restored backup, which was begun then."""
         self.now_us = now_us
         self.backup_began_us = backup_began_us
+        self.blackout_us = -1
+        """Of the last blackout that may have taken acknowledged writes of single keys."""
         self.numbers = itertools.count(1)
         self.counts: dict[str, int] = {}
         self.violations: list[Violation] = []

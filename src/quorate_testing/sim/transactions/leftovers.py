@@ -36,6 +36,19 @@ def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
     return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
 
 
+def members_with_needed_marks(cluster: Cluster) -> list[int]:
+    """The members that have the mark of a transaction whose writes are still intents."""
+    intents = {one.intent.transaction for _, one in _open(cluster) if one.intent and one.intent.write}
+    return [
+        number
+        for number, machine in cluster.machines.items()
+        if machine.node is not None
+        and any(
+            mark.transaction in intents for one in machine.node.storage.registers.open.values() for mark in one.marks
+        )
+    ]
+
+
 def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
     nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
     return [item for node in nodes for item in node.storage.registers.open.items()]

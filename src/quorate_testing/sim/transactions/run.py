@@ -10,10 +10,12 @@ from quorate.core.generations import lives
 from quorate.core.keyspace import split_name
 from quorate.core.registers import is_being_written
 from quorate.core.store import Admin, Failure, Remedy
+from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
+from quorate_testing.sim.transactions.blackouts import Blackouts
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
@@ -30,7 +32,9 @@ LAST: Final = "-last"
 class TransactionSimulation(Phases[Load]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         super().__init__(seed, options, transcript, Load)
-        self._backs_up = self._rng.chance(BACKUP_SHARE)
+        self._has_blackouts = BLACKOUT in options.faults
+        # A backup may hold writes that a blackout takes afterwards.
+        self._backs_up = self._rng.chance(BACKUP_SHARE) and not self._has_blackouts
         self._backups: list[BackupRun] = []
 
     def boot(self) -> None:
@@ -50,9 +54,22 @@ class TransactionSimulation(Phases[Load]):
             self._await_orders()
 
     def _schedule(self) -> None:
+        if self._has_blackouts:
+            self._allow_blackouts()
         for number in range(1, 1 + int(self.options.seconds / BACKUP_INTERVAL_S)) if self._backs_up else ():
             at_ms = 1000 * BACKUP_INTERVAL_S * (number - self._rng.random())
             self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
+
+    def _allow_blackouts(self) -> None:
+        blackouts, usual = Blackouts(self._faults, self.load.table), self.load.on_transaction
+        for machine in self.cluster.machines.values():  # Some games open with a write of one key, which must stay.
+            machine.disk.write_back()
+
+        def on_transaction(number: int) -> None:
+            usual(number)
+            blackouts.on_transaction()
+
+        self.load.on_transaction = on_transaction
 
     def _begin_backup(self, name: str) -> None:
         """With the next transaction, so that some are under way."""

@@ -1,0 +1,97 @@
+"""Cuts the power of a majority of the nodes, or of all, while transactions are under way.
+
+Each disk loses its own share of what it has not synced. With `durability=os`, that takes acknowledged writes of single
+keys, as documented. So this fault occurs only if the options name it, and only the transactions workload can judge it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate_testing.sim.faults.kinds import BLACKOUT
+from quorate_testing.sim.faults.scene import Occurrence
+from quorate_testing.sim.faults.schedule import Faults
+from quorate_testing.sim.transactions.dialogue import Table
+from quorate_testing.sim.transactions.leftovers import members_with_needed_marks
+
+PAUSE_MS: Final = 400.0
+"""The mean time from a recovery to the next blackout."""
+DELAYS_MS: Final = (2.0, 10.0, 50.0, 500.0)
+"""Mean times from the arrival of a transaction to the blackout."""
+SPREADS_MS: Final = (0.0, 0.0, 5.0)
+"""How far apart the machines may stop."""
+LOSSES: Final = ("all", "all", "some", "none")
+"""How much of its unsynced writes a disk loses."""
+LOOK_INTERVAL_MS: Final = 0.2
+LOOKS_MAX: Final = 100
+ABSENCES_MS: Final = (20.0, 500.0)
+
+
+class Blackouts:
+    def __init__(self, faults: Faults, table: Table) -> None:
+        self._faults = faults
+        self._scene = faults.scene
+        self._cluster = faults.scene.cluster
+        self._table = table
+        self._named = 0
+        self._next: Occurrence | None = None
+        """None until the cluster has recovered from the last blackout."""
+        self._next_us = 0
+        self._is_aiming = False
+
+    def on_transaction(self) -> None:
+        """A request on several keys is about to reach a node."""
+        loop, fault = self._cluster.loop, self._next
+        if self._is_aiming or loop.now_us < self._next_us or not self._can_strike():
+            return
+        if fault is None:
+            self._named += 1
+            self._next = fault = self._scene.occurrence(f"b{self._named}")
+            self._next_us = loop.now_us + int(1000 * (fault.rng.exponential(PAUSE_MS) if fault else PAUSE_MS))
+            return
+        self._is_aiming = True
+        if fault.rng.chance(0.25):
+            loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._strike, fault))
+        else:
+            self._await_commit(fault, LOOKS_MAX)
+
+    def _await_commit(self, fault: Occurrence, looks: int) -> None:
+        """Random times seldom fall between a commit and the resolution of its intents."""
+        if members_with_needed_marks(self._cluster):
+            self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._strike, fault))
+        elif looks:
+            self._cluster.loop.after_ms(LOOK_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
+        else:
+            self._is_aiming = False
+
+    def _can_strike(self) -> bool:
+        """Not while a store is being filled: together with a lost disk, a blackout needs an operator."""
+        if not self._scene.running or self._faults.skipping or self._cluster.filling():
+            return False
+        return all(self._cluster.remembers(number) for number in self._cluster.present())
+
+    def _strike(self, fault: Occurrence) -> None:
+        self._is_aiming, self._next = False, None
+        if not self._can_strike():
+            return
+        rng, present = fault.rng, self._cluster.present()
+        if (marked := members_with_needed_marks(self._cluster)) and rng.chance(0.6):  # The worst case.
+            spread_ms, losses = 0.0, {number: "none" if number in marked else "all" for number in present}
+        else:
+            victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))
+            spread_ms, losses = rng.choice(SPREADS_MS), {number: rng.choice(LOSSES) for number in victims}
+        self._scene.note(fault, BLACKOUT, f"of {sorted(losses)}")
+        for number, loss in losses.items():
+            self._scene.later(spread_ms * rng.random(), partial(self._cut, number, loss, fault))
+
+    def _cut(self, number: int, loss: str, fault: Occurrence) -> None:
+        scene, cluster = self._scene, self._cluster
+        if not cluster.machines[number].up:
+            return
+        if loss == "none":
+            cluster.machines[number].disk.write_back()
+        if not scene.power_promised:
+            self._table.blackout_us = cluster.loop.now_us
+        scene.note(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
+        scene.later(fault.rng.uniform(*ABSENCES_MS), lambda: self._faults.processes.start(number))
