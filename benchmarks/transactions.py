@@ -1,11 +1,14 @@
 """Transactions on two keys, compared with single puts of a `conflicts=none` bucket.
 
     python benchmarks/transactions.py [--rounds 5] [--seconds 3] [--profile]
+    python benchmarks/transactions.py --syncs [--rounds 5] [--seconds 3]
     python benchmarks/transactions.py --release PYTHON [--rounds 10] [--seconds 1] [--profile]
 
 Three nodes (rocksdb), and Redis clients that send one request at a time. The workloads take turns, so that a change in
 the machine's speed affects all alike. Prints the median rate of each, the nodes' processor time, and the ratios. Each
 client writes its 50 keys, or pairs of keys, in turn.
+
+With `--syncs`, a second cluster with `sync_transactions=false` takes turns with the first.
 
 With `--release`, it compares commands on single keys of a `conflicts=none` bucket with those of another release, which
 is installed for that Python. These clients send 16 commands at a time, so that the nodes limit the rate.
@@ -18,6 +21,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import socket
 import statistics
 import subprocess
 import sys
@@ -172,6 +176,25 @@ def compare_workloads(rounds: int, seconds: float, profiles: bool) -> None:
         found = in_turns([(cluster, *workload) for workload in WORKLOADS.values()], rounds, seconds)
         for name, workload in WORKLOADS.items() if profiles else ():
             profile_run(name, (cluster, *workload), seconds)
+    report(found)
+
+
+def compare_syncs(rounds: int, seconds: float) -> None:
+    with cluster_of(sys.executable) as synced, cluster_of(sys.executable) as unsynced:
+        for address in unsynced.addresses:
+            host, _, port = address.rpartition(":")
+            with socket.create_connection((host, int(port))) as connection:
+                connection.sendall(encode(b"CONFIG", b"SET", b"sync_transactions", b"false"))
+                if (reply := connection.recv(1024)) != b"+OK\r\n":
+                    raise SystemExit(f"the node at {address} keeps its syncs: {reply!r}")
+        runs = [(cluster, *workload) for workload in WORKLOADS.values() for cluster in (synced, unsynced)]
+        found = in_turns(runs, rounds, seconds)
+    for setting, figures in (("true", found[::2]), ("false", found[1::2])):
+        say(f"sync_transactions={setting}")
+        report(figures)
+
+
+def report(found: list[Figures]) -> None:
     for name, one in zip(WORKLOADS, found, strict=True):
         say(f"{name}: {one.rate:.0f}/s, {one.cpu_us:.0f} µs of processor time each, {one.errors} errors")
     puts, two_puts, two_increments, one_client, all_clients = [one.rate for one in found]
@@ -199,10 +222,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int)
     parser.add_argument("--seconds", type=float, help="of each workload in each round")
     parser.add_argument("--release", metavar="PYTHON")
+    parser.add_argument("--syncs", action="store_true")
     parser.add_argument("--profile", action="store_true")
     options = parser.parse_args()
     if options.release:
         compare_releases(options.release, options.rounds or 10, options.seconds or 1, options.profile)
+    elif options.syncs:
+        compare_syncs(options.rounds or 5, options.seconds or 3)
     else:
         compare_workloads(options.rounds or 5, options.seconds or 3, options.profile)
 

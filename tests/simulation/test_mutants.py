@@ -15,7 +15,7 @@ from quorate.core.errors import CallerError
 from quorate.core.quorum.put_tally import PutTally
 from quorate.node.serving.put_operation import PutOperation
 from quorate.node.storage.records import RecordStore
-from quorate_testing.sim.faults import KINDS
+from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
 from quorate_testing.sim.mutants.patches import Patches
@@ -117,7 +117,7 @@ def test_every_mutant_is_described() -> None:
     found = mutants()
     assert len(found) >= 30
     for mutant in found.values():
-        assert mutant.bug.endswith(".") and mutant.checks and set(mutant.options.faults) <= set(KINDS), mutant.name
+        assert mutant.bug.endswith(".") and mutant.checks and set(mutant.options.faults) <= set(ALL_KINDS), mutant.name
         assert not mutant.options.mutant, "which mutant it is says its name"
     assert len(hunted()) >= 45 and hunted().keys() == {name for name, one in found.items() if not one.unseen_because}
 

@@ -27,6 +27,13 @@ def test_lowering_n_while_a_lost_disk_is_filled_needs_no_operator(seed: int) -> 
     assert run(seed, SimOptions(workload="transactions", seconds=8)).violations == []
 
 
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 11))])
+def test_transactions_survive_a_blackout(seed: int) -> None:
+    outcome = run(seed, SimOptions(workload="transactions", seconds=6, durability="os", faults=("blackout",)))
+    assert outcome.violations == []
+    assert outcome.faults["blackout"]
+
+
 def test_without_faults_every_request_has_a_known_outcome() -> None:
     outcome = run(1, SimOptions(workload="transactions", seconds=5, faults=(), regions=1))
     assert outcome.violations == []

@@ -610,6 +610,8 @@ class RegisterAsk(_Request, frozen=True, tag=57):
     ballot: Ballot
     digest: Hash
     """Of the sender's own record: a replica that has the same one does not send it back."""
+    synced: bool = False
+    """As in `RegisterAccept`, of the record that the replica has."""
 
 
 class RegisterAccept(_Request, frozen=True, tag=58):
@@ -617,6 +619,8 @@ class RegisterAccept(_Request, frozen=True, tag=58):
 
     key: StorageKey
     body: Body
+    synced: bool = False
+    """A transaction depends on it: reply only when it is on the disk. Releases before 0.4.0 skip this field."""
 
 
 class RegisterReply(_Reply, frozen=True, tag=59):

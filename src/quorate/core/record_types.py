@@ -285,7 +285,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
-    """For the mark."""
+    """The written keys other than the primary: for the mark. A `GUARD` has only the first."""
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
     """The transactions whose marks are to be removed."""
     lease_ms: WaitMs = 0

@@ -248,6 +248,9 @@ class Majority:
             self._agreed.append(member)
         return is_majority(self._sides, self._agreed)
 
+    def has_agreed(self, member: int) -> bool:
+        return member in self._agreed
+
     def possible(self, awaited: Collection[int]) -> bool:
         """Could there be a majority with those who have not answered yet?"""
         return is_majority(self._sides, [*self._agreed, *awaited])

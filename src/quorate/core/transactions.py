@@ -65,6 +65,19 @@ def needs_lasting_marks(step: Step | None) -> bool:
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
 
+def needs_sync(step: Step | None) -> bool:
+    """True if a majority must have synced the register before this step is answered, whatever the `durability`.
+
+    Other keys change because of the answer, and could keep that change through a power failure. `DISCARD` and `FORGET`
+    need no sync, because recovery repeats them. Neither does a transaction that writes one key.
+    """
+    if step is None:
+        return False
+    if step.action in (GUARD, COMMIT):
+        return bool(step.keys)
+    return step.action in (PREPARE, CHECK, ABORT, CONCLUDE, APPLY)
+
+
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
     """Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on.
 

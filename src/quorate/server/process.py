@@ -346,6 +346,7 @@ class NodeProcess:
                 configuration.request_timeout_ms,
                 configuration.transfer_percent,
             )
+            node.storage.registers.syncs_transactions = configuration.sync_transactions
             resp.set_value_bytes_max(configuration.value_bytes_max)
             http.value_bytes_max = configuration.value_bytes_max
             http.guard.set_names(configuration.http_hosts)
@@ -372,6 +373,7 @@ class NodeProcess:
             clock_skew_max_ms=self._configuration.clock_skew_max_ms,
             request_timeout_ms=self._configuration.request_timeout_ms,
             transfer_percent=self._configuration.transfer_percent,
+            sync_transactions=self._configuration.sync_transactions,
             grace_ms=self._standing.cluster.grace_s * 1000,
             record_cache_bytes=self._cache_bytes.records,
             accept_partial_transactions=self._configuration.accept_partial_transactions,

@@ -62,7 +62,10 @@ class Acceptor:
         body = b"" if held.digest == message.digest else held.body
         reply = RegisterReply(message.id, _OK, promised, held.digest, body, self._registers.votes(key, held))
         if ballot == NO_BALLOT:
-            self._registers.when_synced(key, self._on_durable, (member, reply))
+            if not self._registers.syncs_step(message.synced):
+                self._registers.when_synced(key, self._on_durable, (member, reply))
+            elif not self._refuses_sync(member, message.id):
+                self._commits.wait(True, self._on_durable, (member, reply))
             return
         synced = self._view.bucket_of(key).synced
         try:
@@ -79,9 +82,12 @@ class Acceptor:
             return
         if register.cells and may_be_paged(body) and self._pages.defers(member, message, age_ms, key, body):
             return
-        synced = self._view.bucket_of(key).synced
-        if synced and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
-            self._send(member, RegisterReply(message.id, Status.OVERLOADED))
+        synced = (
+            self._view.bucket_of(key).synced
+            or self._registers.syncs_step(message.synced)
+            or self._registers.syncs_commit(key, held, register.pending)
+        )
+        if synced and self._refuses_sync(member, message.id):
             return
         if self._registers.frozen and register.pending != pending_of(held.register):
             self._send(member, RegisterReply(message.id, Status.OVERLOADED))
@@ -103,6 +109,13 @@ class Acceptor:
             self._registers.note_operations(key, held, register)
             self._registers.remember(key, body, register)
             self._registers.write(key, body, register.ballot, held, marker, synced, self._on_durable, reply)
+
+    def _refuses_sync(self, member: int, number: int) -> bool:
+        """True if too many requests wait for the disk. Then `member` has its reply."""
+        if self._commits.unsynced_waiters() < IN_FLIGHT_REQUESTS_MAX:
+            return False
+        self._send(member, RegisterReply(number, Status.OVERLOADED))
+        return True
 
     def _held_for(self, member: int, message: RegisterAsk | RegisterAccept, age_ms: float) -> Held | None:
         """What this node holds, if it may answer; else it has said why not, if it says anything."""

@@ -51,7 +51,7 @@ from quorate.core.registers import (
 from quorate.core.ring.joint import is_copied
 from quorate.core.store import Delivery, Failure, FailureKind, PutRequest
 from quorate.core.transaction_traces import trace_left_by
-from quorate.core.transactions import APPLY, RESERVE, is_ordinary, needs_lasting_marks
+from quorate.core.transactions import APPLY, RESERVE, is_ordinary, needs_lasting_marks, needs_sync
 from quorate.node.registers.events import OwnEvents
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
@@ -131,6 +131,7 @@ class RegisterOperation:
         "_results",
         "_sent",
         "_sides",
+        "_synced",
         "_version",
     )
 
@@ -174,6 +175,12 @@ class RegisterOperation:
         self._push: PagesPush | None = None
         """Its new pages."""
         self._rehearsals = 0
+        self._synced = False
+        """A request is a step of a transaction, and a majority must have synced what its answer rests on."""
+        for one in requests:
+            request = one.request
+            if isinstance(request, PutRequest) and needs_sync(request.step):
+                self._synced = True
         coordinator.load.in_flight += 1
 
     def start(self) -> None:
@@ -319,8 +326,12 @@ class RegisterOperation:
                 except Overloaded as error:
                     self._fail("overloaded", str(error))
                     return
-        self._send(RegisterAsk(self._id, self._left_ms(), self._version, key, ballot, held.digest))
-        if ballot == NO_BALLOT and me in self._copies:
+        self._send(RegisterAsk(self._id, self._left_ms(), self._version, key, ballot, held.digest, self._synced))
+        if ballot != NO_BALLOT or me not in self._copies:
+            return
+        if self._registers.syncs_step(self._synced):
+            self._coordinator.storage.commits.wait(True, self._on_own, number)
+        else:
             self._registers.when_synced(key, self._on_own, number)
 
     def _open(self) -> None:
@@ -418,9 +429,11 @@ class RegisterOperation:
         voters = [
             member
             for member, (register, votes) in self._copies.items()
-            if votes and ballot_of(register) == ballot_of(base)
+            if votes and ballot_of(register) == ballot_of(base) and self._majority.has_agreed(member)
         ]
         decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
+        if self._synced and base is not None and ballot_of(base).ring_version != self._version:
+            decided = False  # A power failure may have taken promises of that ring, and a higher proposal may remain.
         if self._ballot != NO_BALLOT:
             self._propose(base, decided)
         elif decided:
@@ -466,7 +479,7 @@ class RegisterOperation:
         elif not goes_on and self._is_overtaken(ballot):
             self._retry_later()
         else:
-            self._accept(ballot, body, value.dot, events.marker)
+            self._accept(ballot, body, value, events.marker)
 
     def _encoded(self, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot) -> bytes:
         view, pending, trace = self._coordinator.view, value.pending, trace_of(base)
@@ -530,9 +543,14 @@ class RegisterOperation:
             return True
         return held.digest != self._held.digest or ballot < self._registers.promised(self._key, held)
 
-    def _accept(self, ballot: Ballot, body: bytes, dot: Dot | None, marker: int) -> None:
+    def _accept(self, ballot: Ballot, body: bytes, value: RegisterValue, marker: int) -> None:
         """Store the proposal here, and then have the others accept it."""
-        key = self._key
+        key, dot = self._key, value.dot
+        synced = (
+            self._bucket.synced
+            or self._registers.syncs_step(self._synced)
+            or self._registers.syncs_commit(key, self._held, value.pending)
+        )
         self._open()
         self._sent, self._body, self._pages = True, body, None  # Another proposal needs another event.
         if dot is not None:
@@ -548,13 +566,13 @@ class RegisterOperation:
             if self._push is not None:
                 for member in self._others:
                     self._coordinator.ports.transport.send(member, self._push)
-            self._send(RegisterAccept(number, self._left_ms(), self._version, key, body))
-            if votes and not self._bucket.synced:
+            self._send(RegisterAccept(number, self._left_ms(), self._version, key, body, self._synced))
+            if votes and not synced:
                 self._on_own(number, True)
 
         # The others may have it before it is synced here.
         self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
-        if self._bucket.synced:
+        if synced:
             self._registers.sync(key, self._on_own if votes else _ignore, number)
 
     # --- time, and other members ---

@@ -94,7 +94,7 @@ class BlockMerge:
 
     def _merge(self, key: bytes, body: bytes) -> bool:
         bucket = self._view.bucket_of(key)
-        self._synced = self._synced or bucket.synced
+        self._synced = self._synced or bucket.synced or (bucket.serialised and self._storage.registers.syncs_copy(body))
         try:
             self._storage.merge(key, body, bucket, _ignore, None)
         except (PeerError, StorageError) as error:

@@ -17,6 +17,7 @@ import msgspec
 
 from quorate.core.causality.actor import remembers
 from quorate.core.errors import DamagedRecord, StorageError
+from quorate.core.intents import is_marked
 from quorate.core.limits import KIB, MIB
 from quorate.core.ports import Engine
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
@@ -28,6 +29,7 @@ from quorate.core.registers import (
     is_later,
     may_have_pending,
     operations_of,
+    pending_of,
     register_of_peer,
     trace_in,
 )
@@ -62,7 +64,11 @@ _DECODED_ENTRY_BYTES: Final = 512
 class RegisterStore:
     """Of one node."""
 
-    def __init__(self, engine: Engine, commits: CommitQueue, records: RecordStore, view: ClusterView) -> None:
+    def __init__(
+        self, engine: Engine, commits: CommitQueue, records: RecordStore, view: ClusterView, syncs_transactions: bool
+    ) -> None:
+        self.syncs_transactions = syncs_transactions
+        """The node's setting `sync_transactions`."""
         self._commits = commits
         self._records = records
         self._view = view
@@ -196,6 +202,24 @@ class RegisterStore:
         """Remember the operation ids that are lost when `register` takes the place of what is held."""
         self._records.recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
+    def syncs_step(self, asked: bool) -> bool:
+        """Must this node sync before it answers a proposer? `asked`: `core.transactions.needs_sync`."""
+        return asked and self.syncs_transactions
+
+    def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
+        """Does a record with `pending` bring the commit of several keys, which this disk may not have yet?
+
+        Any write can bring it, if this node has missed the commit. A reader must not see it before it is synced.
+        """
+        if pending is None or not self.syncs_transactions:
+            return False
+        on_disk = None if key in self.syncing else pending_of(held.register)
+        return not all(is_marked(on_disk, mark.transaction) for mark in pending.marks if mark.keys)
+
+    def syncs_copy(self, body: bytes) -> bool:
+        """Must this copy from a repair, transfer or restore be synced? It may replace one that a transaction synced."""
+        return self.syncs_transactions and trace_in(body) != 0
+
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
         """Call `callback(argument, durable)` when others may be shown what is held: now, unless it is `syncing`."""
         if key in self.syncing:
@@ -226,6 +250,7 @@ class RegisterStore:
             held = self.held(key)
         except DamagedRecord:
             held = _NOTHING
+        synced = synced or self.syncs_copy(body) or self.syncs_commit(key, held, theirs.pending)
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
             self._note_trace(key, body)
             self._records.merge(key, body, True, synced, callback, argument)

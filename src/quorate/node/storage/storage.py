@@ -95,7 +95,7 @@ class Storage:
             count=ports.count,
             recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
         )
-        self.registers = RegisterStore(engine, self.commits, self.records, view)
+        self.registers = RegisterStore(engine, self.commits, self.records, view, options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
         self.hints = HintStore(

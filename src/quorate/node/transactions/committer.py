@@ -148,7 +148,8 @@ class Committer:
         if replies_first:
             coordinator.ports.scheduler.call_soon(lambda: reply(result))
         timeout_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
-        step = Step(APPLY if done else DISCARD, intent.transaction)
+        # Intents that write nothing are discarded, which takes no sync.
+        step = Step(APPLY if done and commit.written else DISCARD, intent.transaction)
         resolved = await send_to_all(coordinator, commit.prepared, step, timeout_ms)
         if done and resolved:
             self._forget_later(intent)
@@ -196,6 +197,8 @@ class _Commit:
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
         ports = coordinator.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
+        self.written = tuple([_name(write) for write in request.writes if write is not primary])
+        """The keys whose intents hold a write."""
         self.prepared: list[KeyName] = []
         """The keys that may have an intent."""
         self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
@@ -205,7 +208,7 @@ class _Commit:
         """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""
         request = self._request
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
-        guard = replace(step, action=GUARD)
+        guard = replace(step, action=GUARD, keys=self.written[:1])
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         puts += [
             PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()
@@ -233,8 +236,7 @@ class _Commit:
         table = self._coordinator.view.bucket_generations
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
-        keys = tuple([_name(write) for write in self._request.writes if write is not self._primary])
-        step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=keys, finished=finished)
+        step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
         since_sent = _stopwatch(self._coordinator)
         answer: Answer = await send(self._coordinator, replace(self._primary, step=step))
         if isinstance(answer, PutResult):

@@ -28,6 +28,7 @@ APPLIED: Final = (
     "log_format",
     "log_level",
     "request_timeout_ms",
+    "sync_transactions",
     "tls_optional",
     "transfer_percent",
     "value_bytes_max",
@@ -129,6 +130,8 @@ class Reloading:
 
 
 def _as_text(value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
     return ",".join(value) if isinstance(value, list) else str(value)
 
 

@@ -10,12 +10,13 @@ from quorate.core import intents
 from quorate.core.changes import ALWAYS
 from quorate.core.register_values import RegisterValue
 from quorate.core.store import GetRequest, PutRequest
-from quorate.core.transactions import ABORTED, CHECK, OPEN, CommitRequest
+from quorate.core.transactions import ABORTED, CHECK, OPEN, PREPARE, CommitRequest, needs_sync
 from quorate.data.transactions.attempts import Attempts
 from quorate.node.registers import proposer
 from quorate.node.transactions import committer
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.recovery import Recovery
+from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -27,6 +28,7 @@ WIDE: Final = SimOptions(workload="transactions", seconds=2.5, nodes=7, clients=
 STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
 PAUSED: Final = SimOptions(workload="transactions", seconds=10, nodes=7, faults=("pause",))
 BRIEF: Final = SimOptions(workload="transactions", seconds=0.5, nodes=5, faults=())
+DARK: Final = SimOptions(workload="transactions", seconds=2, nodes=7, clients=2, durability="os", faults=(BLACKOUT,))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
@@ -140,3 +142,8 @@ def a_backup_does_not_pause_transactions(patches: Patches) -> None:
 def a_trace_is_not_inherited(patches: Patches) -> None:
     patches.replace(run, "FORCE_SHARE", 1.0)
     patches.replace(proposer, "trace_of", lambda record: 0)
+
+
+@mutant("A transaction commits before its intents are synced.", CHECKS, DARK, WHY)
+def intents_are_not_synced(patches: Patches) -> None:
+    patches.replace(proposer, "needs_sync", lambda step: needs_sync(step) and step.action != PREPARE)
