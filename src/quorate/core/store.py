@@ -43,7 +43,8 @@ from quorate.core.keyspace import check_bucket_name
 from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import hidden_before
-from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet
 from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
 from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step, VersionVector

@@ -17,7 +17,7 @@ from quorate.core.errors import CallerError, StorageError
 from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.core.pages.layout import paged_in, roots_of
 from quorate.core.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
-from quorate.core.pages.page_set import PagesMissing
+from quorate.core.pages.missing import PagesMissing
 from quorate.core.record_types import Cell, Cells
 from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
 from quorate.data import slices

@@ -22,7 +22,8 @@ from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
 from quorate.core.pages.merge import caught_up
-from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record_types import Record
 from quorate.core.sums import mark_cells

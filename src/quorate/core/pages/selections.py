@@ -18,7 +18,8 @@ from quorate.core.marked_sums import without_expired
 from quorate.core.pages import tree
 from quorate.core.pages.layout import Named, cells_in, paged_in
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
-from quorate.core.pages.page_set import PageSet, PagesMissing, Row, Rows, Selected
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet, Row, Rows, Selected
 from quorate.core.record_types import Actor, Cell, Cells, Dot, Sum, VersionVector
 
 _NEVER: Final = 1 << 64

@@ -33,7 +33,7 @@ from quorate.core.late_writes import Span, joined, written_in
 from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.core.messages import ContactAsk, ContactReply
 from quorate.core.pages.excerpts import paged_if_large
-from quorate.core.pages.page_set import PagesMissing
+from quorate.core.pages.missing import PagesMissing
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.node.peers.steps import admission, answers, pause, run, survive

@@ -31,7 +31,7 @@ from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
-from quorate.core.pages.page_set import PagesMissing
+from quorate.core.pages.missing import PagesMissing
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.core.record import Record, encode_record
 from quorate.core.registers import is_being_written

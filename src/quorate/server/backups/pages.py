@@ -8,7 +8,8 @@ from functools import partial
 
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.errors import StorageError
-from quorate.core.pages.page_set import PageSet, PagesMissing, Rows, children_in, id_of, page_key, rows_in
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet, Rows, children_in, id_of, page_key, rows_in
 from quorate.core.ports import Space
 
 

@@ -35,7 +35,8 @@ from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_
 from quorate.core.merged_records import StoredRecord, merged_records
 from quorate.core.pages.layout import may_be_paged, roots_in
 from quorate.core.pages.merge import synced
-from quorate.core.pages.page_set import PAGES, PageSet, PagesMissing
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PAGES, PageSet
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import KeyName
