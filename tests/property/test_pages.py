@@ -84,9 +84,27 @@ def test_single_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout:
         assert not root or pages_below(stored, root) <= set(stored.made)
 
 
-def test_a_value_that_looks_like_another_row_stays_as_it_is():
+@pytest.mark.parametrize("fanout", [2, 6])
+def test_several_edits_before_a_commit_store_all_pages_of_the_kept_trees(fanout: int):
+    rng, first = random.Random(fanout), PageSet()
+    keys = [b"%02d" % number for number in range(60)]
+    root = tree.edited(first, tree.EMPTY, {key: row(key, b"") for key in keys}, fanout)
+    stored = {page: first.get(page) for page in pages_below(first, root)}
+    for _ in range(150):
+        pages, roots = PageSet(b"", stored.get), [root]
+        for _ in range(rng.randrange(1, 8)):  # Few keys and values, so that pages come back.
+            edits = {key: rng.choice([None, row(key, b""), row(key, b"v")]) for key in rng.sample(keys[::5], 2)}
+            roots.append(tree.edited(pages, rng.choice(roots[-2:]), edits, fanout))
+        root, shown = roots[-1], rng.choice(roots)
+        needed, new = pages_below(pages, root) | pages_below(pages, shown), pages.made_below([root, shown])
+        assert needed - stored.keys() <= set(new) <= needed
+        stored = {page: pages.get(page) for page in pages_below(pages, root)}
+
+
+@pytest.mark.parametrize("other", [b"01", b"03"])
+def test_a_value_that_looks_like_another_row_stays_as_it_is(other: bytes):
     rows = {key: row(key, b"v") for key in (b"%02d" % number for number in range(20))}
-    rows[b"01"] = row(b"01", msgspec.msgpack.encode(rows[b"02"]))
+    rows[other] = row(other, msgspec.msgpack.encode(rows[b"02"]))
     pages, edit = PageSet(), {b"02": row(b"02", b"w")}
     root = tree.edited(pages, tree.EMPTY, rows, 1_024)
     assert root[0] == LEAF

@@ -22,7 +22,8 @@ from quorate.core.keyspace import bucket_name, check_bucket_name, check_key, sto
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Contested, PartialWrite
-from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import Record
 from quorate.core.ring.ring import Member
 from quorate.core.ring.transition import StagedRing
@@ -514,6 +515,7 @@ class Node:
         handlers: dict[type, Handler] = {
             messages.Write: replica.on_write,
             PartialWrite: replica.on_partial_write,
+            messages.PagesPush: replica.on_pages_push,
             messages.Read: replica.on_read,
             messages.HintedWrite: replica.on_hinted_write,
             messages.HintedRead: replica.on_hinted_read,

@@ -128,7 +128,8 @@ class CellWrite:
         """What may be added before all cells are counted again: counting takes longer than a change."""
         if size_bytes >= 0:
             count = len(self._cells)
-            self._room = (self._limits[0] - count, self._limits[1] - size_bytes - _CELL_BYTES * count)
+            size_bytes += _CELL_BYTES * count + self._beside[1]
+            self._room = (self._limits[0] - count - self._beside[0], self._limits[1] - size_bytes)
 
     @property
     def dot(self) -> tuple[Actor, int]:

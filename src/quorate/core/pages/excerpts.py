@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cell_events import PILED_UP_MAX, CellEvent, Rules
 from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.cells import EXPIRY, SORTED_SET, cells_of_type, value_cells
-from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, Change
+from quorate.core.cells import EXPIRY, LATEST, SORTED_SET, cells_of_type, value_cells
+from quorate.core.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError
 from quorate.core.generations import generation_of
 from quorate.core.limits import PAGE_BYTES_MAX
@@ -25,9 +26,10 @@ from quorate.core.pages.layout import Named, can_be_paged, hidden_before, is_pag
 from quorate.core.pages.long_edits import scattered_per_step
 from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
-from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Mark, Record
+from quorate.core.record_types import TOMBSTONE, Actor, Cell, Cells, Lifetime, Mark, Paged, Record
 from quorate.core.sums import mark_cells, marks_in, may_drop_marks, require_room_for_marks
 
+_name: Final = attrgetter("name")
 _SMALL: Final = 256
 """A cell with more bytes counts as several."""
 
@@ -55,9 +57,10 @@ def _is_large(change: Change) -> bool:
 
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
     """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
-    made = reversed(pages.made.values())
-    if any(len(next(made)[1]) > PAGE_BYTES_MAX for _ in range(len(pages.made) - known)):
-        raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
+    count = len(pages.made) - known
+    for _, encoded, _ in islice(reversed(pages.made.values()), count) if known else pages.made.values():
+        if len(encoded) > PAGE_BYTES_MAX:
+            raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
 
 
 class Excerpt:
@@ -79,17 +82,51 @@ class Excerpt:
         self._actor = actor
         self._rules = rules
         self._cells = records[0].cells
-        self._mark_trees = mark_trees.trees_in(self._cells)
+        self._mark_trees: Cells = ()
         self._staying_marks: Cells = ()
         self._floor: list[Mark] = []
+        self._fanout = 0
+        self._trees: dict[bytes, Cell] = {}
+        self._named: dict[bytes, Named] = {}
+        self._stand_ins: dict[bytes, Cells] = {}
+        self._is_plain = False
+        self.records: list[Record] = []
+        """The excerpt of each."""
+        self.beside = (0, 0)
+        """How many members and bytes the record has more than its excerpt."""
+        self.size_bytes = -1
+        """Of the members in the first excerpt; -1: not known."""
+        wanted = list(changes)
+        if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
+            self._cut_plain(records[0], wanted)
+        else:
+            self._cut(records, wanted)
+
+    def _cut_plain(self, record: Record, changes: list[Change]) -> None:
+        """A shortcut for `_cut`: there is one tree, and neither marks nor times play a part."""
+        head, top = self._cells
+        kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
+        named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
+        self._is_plain, self._fanout = True, paged.fanout
+        self._trees[kind], self._named[kind] = top, named
+        self._stand_ins[kind] = stand_ins = self._stand_ins_for(top, names, False)
+        shown = list(stand_ins)
+        for cells in named.values():
+            shown += cells
+        shown.sort(key=_name)
+        self.records.append(Record(record.clock, record.siblings, (head, *shown)))
+        self.size_bytes = layout.size_of(shown)
+        self.beside = (paged.count - len(shown), paged.size_bytes - self.size_bytes)
+
+    def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
+        pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
+        self._mark_trees = mark_trees.trees_in(self._cells)
         if held := self._mark_trees:
             self._staying_marks, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.cells, self._fanout) for record in records]
         self._trees = parts[0][1]
-        wanted = list(changes)
         names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
-        self._named: dict[bytes, Named] = {}
         for kind, top in self._trees.items():
             sums: Named = {} if rules.linear else self._sums_to_mark(top, wanted, actor)
             self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
@@ -101,8 +138,6 @@ class Excerpt:
         exact = len(records) > 1 or not _is_regular(records[0], now_ms)
         self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
         stand_ins = [cell for cells in self._stand_ins.values() for cell in cells]
-        self.records: list[Record] = []
-        """The excerpt of each."""
         for record, (others, trees) in zip(records, parts, strict=True):
             found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
             cells = [cell for named in found.values() for group in named.values() for cell in group]
@@ -114,7 +149,6 @@ class Excerpt:
             sum([top.count for top in tops]) - len(shown),
             sum([top.size_bytes for top in tops]) - layout.size_of(shown),
         )
-        """How many members and bytes the record has more than its excerpt."""
 
     def _names(
         self,
@@ -194,6 +228,9 @@ class Excerpt:
         pages, known = self._pages, len(self._pages.made)
         marks = self.mark_trees_after(write.event, built_on) if write.changed else self._mark_trees
         excerpt = write.result()
+        if self._is_plain and not marks and (plain := self._whole_if_plain(excerpt)) is not None:
+            refuse_oversized_pages(pages, known)
+            return plain
         values = tuple([cell for cell in excerpt.cells if can_be_paged(cell.name)])
         trees = []
         for kind in sorted({cell.name[:1] for cell in values}):
@@ -216,6 +253,25 @@ class Excerpt:
             cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
             return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
         return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
+
+    def _whole_if_plain(self, excerpt: Record) -> Record | None:
+        """A shortcut for `whole`. None: the write has left marks, or the collection may have become small."""
+        top, cells = self._cells[1], excerpt.cells
+        kind = top.name
+        stand_ins = self._stand_ins[kind]
+        if not stand_ins or self.beside[1] <= self._fanout * layout.CELL_BYTES or cells[0].name != LATEST:
+            return None
+        after: Named = {}
+        for cell in cells[1:]:
+            name = cell.name
+            if not name.startswith(kind):
+                return None
+            after[name] = (*after[name], cell) if name in after else (cell,)
+        if after.pop(stand_ins[0].name, None) != stand_ins:
+            return None
+        changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
+        assert changed is not None, "the members that the stand-in stands for stay"
+        return Record(excerpt.clock, excerpt.siblings, (cells[0], changed))
 
     def mark_trees_after(self, event: CellEvent, built_on: Record) -> Cells:
         """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
@@ -297,8 +353,8 @@ class RecordWrite:
             self.cells = CellWrite(empty, actor, time, now_ms, rules)
             self.cells.rehearsed, self.cells.changed = rehearsal.outcomes, rehearsal.result is not None
         elif record is not None and is_paged(record):
-            self._excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
-            self.cells = CellWrite(self._excerpt.records[0], actor, time, now_ms, rules, -1, self._excerpt.beside)
+            self._excerpt = excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
+            self.cells = CellWrite(excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside)
         else:
             self.cells = CellWrite(record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None)
 
@@ -324,6 +380,21 @@ class RecordWrite:
 def _marks_all_sums(change: Change) -> bool:
     value = change.value
     return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
+
+
+def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
+    """True for the usual write: of members of a living collection, whose record has only its lifetime and its tree."""
+    cells = record.cells
+    if len(cells) != 2:
+        return False
+    lifetime, top = cells[0].value, cells[1]
+    if type(lifetime) is not Lifetime or type(top.value) is not Paged:
+        return False
+    if lifetime.keeps_expired or 0 < lifetime.expiry_ms <= now_ms:
+        return False
+    kind = top.name
+    are_members = all(one.action in (ASSIGN, REMOVE, ADD) and one.name.startswith(kind) for one in changes)
+    return are_members and all(one.kind == TOMBSTONE for one in record.siblings)
 
 
 def _is_regular(record: Record, now_ms: int) -> bool:

@@ -149,11 +149,15 @@ def by_name(cells: Iterable[Cell]) -> Named:
 
 def cells_in(row: Row) -> Cells:
     name = row[0]
-    return tuple([Cell(name, *fields) for fields in _decode(row[1])])
+    return tuple([Cell(name, actor, counter, time, value) for actor, counter, time, value in _decode(row[1])])
 
 
 def size_of(cells: Iterable[Cell]) -> int:
-    return sum([len(one.name) + CELL_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0) for one in cells])
+    size_bytes = 0
+    for cell in cells:
+        name, value = cell.name, cell.value
+        size_bytes += len(name) + CELL_BYTES + (len(value) if isinstance(value, bytes) else 0)
+    return size_bytes
 
 
 def named(pages: PageSet, top: Cell, names: Iterable[bytes]) -> Named:
@@ -172,17 +176,23 @@ def changed(pages: PageSet, top: Cell | None, before: Named, after: Named, fanou
 
     `fanout` counts only for a new tree.
     """
-    names = [name for name in {**before, **after} if before.get(name, ()) != after.get(name, ())]
-    if not names:
+    rows: dict[bytes, Row | None] = {}
+    gone: list[Cell] = []
+    new: list[Cell] = []
+    for name in {**before, **after}:
+        was, cells = before.get(name, ()), after.get(name, ())
+        if was != cells:
+            rows[name] = _row_of(cells) if cells else None
+            gone += was
+            new += cells
+    if not rows:
         return top
+    names = list(rows)
     kind = names[0][:1]
     old = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), fanout) if top is None else paged_in(top)
-    rows = {name: _row_of(after[name]) if after.get(name) else None for name in names}
     root = tree.edited(pages, old.root, rows, old.fanout)
     if not root:
         return None
-    gone = [cell for name in names for cell in before.get(name, ())]
-    new = [cell for name in names for cell in after.get(name, ())]
     order = old.order
     if kind == SORTED_SET and pages.backlog is not None:
         if top is None:
@@ -245,11 +255,13 @@ def entry_in(row: Row) -> tuple[float, bytes]:
 def _order_edits(names: list[bytes], before: Named, after: Named) -> Mapping[bytes, Row | None]:
     edits: dict[bytes, Row | None] = {}
     for name in names:
-        old, new = [_order_row(cells[name]) if cells.get(name) else None for cells in (before, after)]
-        if old is not None and old != new:
-            edits[old[0]] = None
-        if new is not None and old != new:
-            edits[new[0]] = new
+        was, cells = before.get(name), after.get(name)
+        old, new = _order_row(was) if was else None, _order_row(cells) if cells else None
+        if old != new:
+            if old is not None:
+                edits[old[0]] = None
+            if new is not None:
+                edits[new[0]] = new
     return edits
 
 
@@ -260,11 +272,18 @@ def _order_row(cells: Cells) -> Row:
 
 
 def _row_of(cells: Cells) -> Row:
+    first = cells[0]
+    time, value = first.time, first.value
+    if len(cells) == 1 and (value is None or isinstance(value, bytes)):
+        return (first.name, _encode([(first.actor, first.counter, time, value)]), 1, time, time)
     item = _encode([(cell.actor, cell.counter, cell.time, cell.value) for cell in cells])
     return (cells[0].name, item, 1, min([oldest_time(cell) for cell in cells]), max([cell.time for cell in cells]))
 
 
 def _writers(old: Paged, gone: list[Cell], new: list[Cell]) -> tuple[tuple[Actor, int, int], ...]:
+    has_one_writer = len(gone) == 1 == len(new) and gone[0].actor == new[0].actor
+    if has_one_writer and (amount_in(gone[0].value) is None) == (amount_in(new[0].value) is None):
+        return old.writers
     counts = {actor: [cells, sums] for actor, cells, sums in old.writers}
     for step, changed_cells in ((-1, gone), (1, new)):
         for cell in changed_cells:

@@ -6,7 +6,6 @@ So the id is also its checksum, and a copy from any node or cache is as good as 
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
@@ -21,6 +20,8 @@ Row = tuple[bytes, bytes, int, int, int]
 """(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
 that child's last key, the number of leaf rows below it, and their range of HLC times."""
 Rows = list[Row]
+Made = tuple[Rows, bytes, list[bytes] | None]
+"""A new page, decoded and encoded, and its children that are not in stored trees. None: any child may be new."""
 Selected = tuple[Cell, Cell | None]
 """The cells that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
 Selections = dict[tuple[bytes, Hashable], Selected]
@@ -32,8 +33,6 @@ LEAF: Final = 255
 """The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
 
 _BYTES: Final = [bytes([number]) for number in range(256)]
-_FEW_PAGES: Final = 32
-"""To look for so many in a parent costs less than to go through its rows."""
 _FEW_ROWS: Final = 8
 """To encode so many costs less than to splice one in."""
 
@@ -74,12 +73,15 @@ def spliced(encoded: bytes, rows: Rows, place: int, new: Rows) -> bytes | None:
     Encoding all rows again would take several times as long, because they lie scattered in memory.
     """
     old = _encode(rows[place])
-    at = encoded.find(old)
-    if at < 0 or encoded.find(old, at + 1) >= 0:  # A key or a value may look like a row.
+    at = encoded.rfind(old)  # On rows, which resemble each other, `find` is several times slower.
+    end = at + len(old)
+    if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:  # A key or a value may look like a row.
         return None
+    if len(new) == 1:
+        return b"".join([encoded[:at], _encode(new[0]), encoded[end:]])
     head = _array_header(len(rows))
     parts = [encoded[:2], _array_header(len(rows) - 1 + len(new)), encoded[2 + len(head) : at]]
-    return b"".join([*parts, *[_encode(row) for row in new], encoded[at + len(old) :]])
+    return b"".join([*parts, *[_encode(row) for row in new], encoded[end:]])
 
 
 def _array_header(count: int) -> bytes:
@@ -125,8 +127,8 @@ class PageSet:
         """The storage key."""
         self._load = load
         self._cached = cached
-        self.made: dict[bytes, tuple[Rows, bytes]] = {}
-        """Id → the page, decoded and encoded."""
+        self.made: dict[bytes, Made] = {}
+        """By id."""
         self.replaced: list[bytes] = []
         """Other pages, of which a changed copy was made. They will probably not be read again."""
         self.sources: dict[bytes, None] = {}
@@ -170,43 +172,48 @@ class PageSet:
         """Make a page. Returns the row that names it in its parent."""
         return row_of(self.make(level, rows), rows)
 
-    def make(self, level: int, rows: Rows, encoded: bytes | None = None) -> bytes:
-        """The same. Returns its id. `encoded`: the page, if the caller has that."""
+    def make(self, level: int, rows: Rows, encoded: bytes | None = None, children: list[bytes] | None = None) -> bytes:
+        """The same. Returns its id. `encoded` and `children`: as in `Made`, if the caller has them."""
         encoded = encoded or _encode((level, rows))
         page = id_of(encoded)
-        self.made[page] = (rows, encoded)
+        self.made[page] = (rows, encoded, children)
         return page
 
     def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
         """Make a copy of the `page` of `rows`, with `new` in place of one row. Returns its id and its rows."""
-        made = self.made.get(page)
+        level, made = LEAF - page[0], self.made.get(page)
+        earlier: list[bytes] | None = []
         if made is None:
             self.replaced.append(page)
-        before = self._cached(page) if made is None else made[1]
-        encoded = None if before is None or len(rows) <= _FEW_ROWS else spliced(before, rows, place, new)
+            before = self._cached(page) if len(rows) > _FEW_ROWS else None
+        else:
+            _, before, earlier = made
+        children = None
+        if level and earlier is not None:
+            children = [child for child in earlier if child != rows[place][1]]
+            for row in new:
+                children.append(row[1])
         after = rows.copy()
-        after[place : place + 1] = new
-        return self.make(LEAF - page[0], after, encoded), after
+        if len(new) == 1:
+            after[place] = new[0]
+        else:
+            after[place : place + 1] = new
+        encoded = None if before is None else spliced(before, rows, place, new)
+        return self.make(level, after, encoded, children), after
 
     def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
-        """The ids of the pages that were made and belong to these trees, children before their parents."""
-        found: set[bytes] = set()
-        waiting = [root for root in roots if root in self.made]
+        """The ids of the new pages of these trees, children before their parents."""
+        found: dict[bytes, None] = {}
+        waiting = list(roots)
         while waiting:
             page = waiting.pop()
-            if page not in found:
-                found.add(page)
+            made = self.made.get(page)
+            if made is not None and page not in found:
+                found[page] = None
+                rows, _, children = made
                 if page[0] != LEAF:
-                    waiting += self._made_children(page)
+                    waiting += [row[1] for row in rows] if children is None else children
         return sorted(found, reverse=True)
-
-    def _made_children(self, parent: bytes) -> list[bytes]:
-        made, rows = self.made, self.made[parent][0]
-        if len(made) > _FEW_PAGES:
-            return [row[1] for row in rows if row[1] in made]
-        level, last = parent[0] + 1, len(rows) - 1
-        below = [page for page in made if page[0] == level]
-        return [page for page in below if rows[bisect_left(rows, (made[page][0][-1][0],), 0, last)][1] == page]
 
     def retain(self, roots: Iterable[bytes]) -> None:
         """Forget the pages that were made and belong to none of these trees."""

@@ -24,7 +24,7 @@ from quorate.core.limits import (
     PAGES_REPLY_BYTES_MAX,
     PAGES_TIMEOUT_MS,
 )
-from quorate.core.messages import Message, PagesAsk, PagesOffer, PagesPush, PagesReply, Status, WriteReply
+from quorate.core.messages import Message, PagesAsk, PagesOffer, PagesReply, Status, WriteReply
 from quorate.core.pages.members import TOO_MUCH
 from quorate.core.pages.missing import LongMerge, PagesMissing
 from quorate.core.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
@@ -69,7 +69,7 @@ class PageTransfer:
         store.supply = self.supply
         store.select = Selector(ports, store, self._read).select
         peers.dispatch.register({PagesOffer: self._on_offer})
-        peers.dispatch.register({PagesPush: self._on_push, PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
+        peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
         """Its messages that wait are lost, like those in the connection."""
@@ -99,13 +99,6 @@ class PageTransfer:
         self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
 
     # --- receiving ---
-
-    def _on_push(self, member: int, message: PagesPush, age_ms: float) -> None:
-        try:
-            if not self._fence.reason:
-                self._store.take(message)
-        except StorageError:
-            self._ports.count("records_not_repaired")  # The record that follows finds its pages missing.
 
     def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
         def done(fetched: bool) -> None:

@@ -31,6 +31,7 @@ from quorate.core.messages import (
     Contested,
     HintedRead,
     HintedWrite,
+    PagesPush,
     PartialWrite,
     Read,
     ReadReply,
@@ -43,7 +44,7 @@ from quorate.core.messages import (
 )
 from quorate.core.pages.contests import Contest, contest_if_paged
 from quorate.core.pages.layout import paged_bytes
-from quorate.core.pages.page_set import PagesMissing
+from quorate.core.pages.missing import PagesMissing
 from quorate.core.ports import Space
 from quorate.core.quorum.second_round import Told, told
 from quorate.core.record import Record, decode_record, encode_record, record_of_peer
@@ -119,6 +120,13 @@ class Replica:
 
     def on_write(self, member: int, message: Write, age_ms: float) -> None:
         self._write(member, message, age_ms, False)
+
+    def on_pages_push(self, member: int, message: PagesPush, age_ms: float) -> None:
+        try:
+            if not self._fence.reason:
+                self._storage.pages.take(message)
+        except StorageError:
+            self._count("records_not_repaired")  # The record that follows finds its pages missing.
 
     def on_partial_write(self, member: int, message: PartialWrite, age_ms: float) -> None:
         """Make the whole record of what has changed, if it builds on the one that is here."""

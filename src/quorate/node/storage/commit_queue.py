@@ -95,7 +95,7 @@ class CommitQueue:
         self._queued[key] = stored
         self.wait(synced, callback, argument)
 
-    def queue(self, key: bytes, stored: bytes) -> None:
+    def queue(self, key: bytes, stored: bytes | None) -> None:
         """As `put`, where one `wait` follows for many writes."""
         self._queued[key] = stored
         self._schedule()

@@ -1,7 +1,7 @@
 """Collections as records, so that a command on one member need not decode all the others.
 
 Decoding takes a third of a microsecond for each cell: more than all else that a command does, from some dozen cells on.
-Records with fewer are decoded each time, which costs less than remembering them.
+Records with fewer are decoded each time, which costs less than remembering them, unless they name a tree of pages.
 
 Two generations, as in `record_cache`: what is used often comes back early in each of them.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.core.limits import MIB
+from quorate.core.pages.layout import is_paged
 from quorate.core.record import Record, decode_record
 
 LARGE_BYTES: Final = 256
@@ -37,7 +38,7 @@ class DecodedRecords:
 
     def decode(self, key: bytes, body: bytes) -> Record:
         """The record in `body`; raises `msgspec.DecodeError` if it is none."""
-        if len(body) < LARGE_BYTES:
+        if len(body) < LARGE_BYTES and key not in self._young:
             return decode_record(body)
         versions = self._young.get(key)
         if versions is None:
@@ -53,7 +54,7 @@ class DecodedRecords:
 
     def remember(self, key: bytes, body: bytes, record: Record) -> None:
         """`body` is `record` if it is decoded, and will be needed again."""
-        if len(body) < LARGE_BYTES or not record.cells:
+        if not record.cells or (len(body) < LARGE_BYTES and not is_paged(record)):
             return
         before = self._young.get(key)
         if before is None:

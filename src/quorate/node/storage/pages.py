@@ -381,44 +381,56 @@ class PageStore:
     def _put_made(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the roots of the stored trees that these trees build on, and their new pages."""
         key = pages.key
-        sources = list(dict.fromkeys([*pages.sources, *[root for root in roots if root not in pages.made]]))
+        sources = list(pages.sources)
+        for root in roots:
+            if root not in pages.made and root not in sources:
+                sources.append(root)
         self._require(key, sources)
         while pages.replaced:  # Otherwise old versions would push the pages in use out of the cache.
             self._forget(pages.replaced.pop())
-        made = []
-        for page in pages.made_below(roots):
-            rows, encoded = pages.made[page]
-            self.put(key, page, encoded)
+        ids, made = pages.made_below(roots), []
+        for page in ids:
+            rows, encoded, _ = pages.made[page]
             self.remember(page, encoded, rows)
             made.append(encoded)
+        self.put_all(key, ids, made)
         return sources, made
 
     def take(self, push: PagesPush) -> None:
         """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
-        is_complete = not self._missing(push.key, push.sources)
-        for encoded in push.pages:
-            if is_complete:
-                self.put(push.key, id_of(encoded), encoded)
-            else:
+        key, pages = push.key, push.pages
+        if self._missing(key, push.sources):
+            for encoded in pages:
                 self.remember(id_of(encoded), encoded)
+        else:
+            self.put_all(key, [id_of(encoded) for encoded in pages], pages)
 
     def put(self, key: bytes, page: bytes, encoded: bytes) -> None:
         """The caller has made sure that its children are stored, and that they stay."""
-        self._commits.queue(page_key(key, page), encoded)
+        self.put_all(key, [page], [encoded])
+
+    def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes]) -> None:
+        """The same for several pages, children first."""
+        if not ids:
+            return
+        prefix, size_bytes = page_key(key), 0
+        for place, encoded in enumerate(pages):
+            self._commits.queue(prefix + ids[place], encoded)
+            size_bytes += len(encoded)
         guard = self.guards.get(key)
         if guard is not None:
-            guard.added.add(page)
-        if key in self.written:
-            self.written[key] += len(encoded)
+            guard.added.update(ids)
+        written = self.written.get(key)
+        self.written[key] = size_bytes if written is None else written + size_bytes
+        if written is not None:
             return
-        self.written[key] = len(encoded)
         if len(self.written) > PAGED_KEYS_NOTED_MAX:
             del self.written[next(iter(self.written))]  # The collector's walk still finds it.
         self.on_written()
 
     def remove(self, key: bytes, page: bytes) -> None:
         self._note_absent(key, page)
-        self._commits.put(page_key(key, page), None, False, _ignore, None)
+        self._commits.queue(page_key(key, page), None)
 
     def synced(self, key: bytes, left: Record, right: Record) -> Record:
         """`sync` of two records of `key`, whose pages are here. The pages of the result are stored."""
