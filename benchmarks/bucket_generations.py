@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import multiprocessing
 import random
 import subprocess
 import tempfile
@@ -17,7 +18,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -117,16 +118,20 @@ def list_prefixes(nodes: Nodes, prefixes: int) -> None:
         "GET /v1/buckets": lambda: listed_over_http(nodes),
     }
     for name, listing in listings.items():
-        stop, began = threading.Event(), time.monotonic()
-        with ThreadPoolExecutor(1) as pool:
+        # A thread would wait while this process parses the list, and count that as a slow get.
+        with multiprocessing.Manager() as manager, ProcessPoolExecutor(1) as pool:
+            stop = manager.Event()
+            pool.submit(int).result()  # The process has started.
+            began = time.monotonic()
             probe = pool.submit(read_times_ms, nodes.address(), stop)
             try:
                 count = sum(one.startswith("user") for one in listing())
             finally:
+                seconds = time.monotonic() - began
                 stop.set()
         times_ms = sorted(probe.result())
         say(
-            f"{name}: {count} of {prefixes} prefixes in {time.monotonic() - began:.1f} s; gets meanwhile: "
+            f"{name}: {count} of {prefixes} prefixes in {seconds:.1f} s; gets meanwhile: "
             f"p99 {times_ms[len(times_ms) * 99 // 100]:.1f} ms, longest {times_ms[-1]:.1f} ms"
         )
 

@@ -45,8 +45,8 @@ COUNTED_BYTES_MAX: Final = 64 * MIB
 """After so many records or bytes of one bucket, a member begins no further partition."""
 CHUNK_RECORDS: Final = 256
 """The work of one turn of the event loop."""
-SEEK_RECORDS: Final = 8
-"""What a seek counts for."""
+SEEK_RECORDS: Final = 32
+"""What a seek counts for, with the tally of the small bucket that it may find."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
@@ -169,11 +169,13 @@ class BucketCensus:
                     sums[stored] = _added(
                         BucketSize(bucket_name(stored), keys, size_bytes, *lifetimes), sums.get(stored)
                     )
+            await pause(self._ports, 0)
         live = [stored for stored in sorted(sums, key=_position) if view.bucket_generations.is_live(stored)]
         if len(live) > limit:
             live, upto = live[:limit], _position(live[limit - 1])
         placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
         complete = all(any(member in replies for member in placement.keepers) for placement in placements)
+        await pause(self._ports, 0)  # The caller encodes the page in a turn of its own.
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
     def _on_ask(self, member: int, message: CensusAsk, age_ms: float) -> None:
