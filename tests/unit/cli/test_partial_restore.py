@@ -8,13 +8,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.cli.recovery.merged_buckets import LeftOut
+from quorate.cli.recovery.merged_buckets import LeftOut, check_deletes_are_known
 from quorate.cli.recovery.partial_restore import PartialRestore
 from quorate.core.errors import CallerError
 from quorate.core.transaction_traces import ANY, WRITTEN
 from quorate.server.backups.parts import Backup, Part
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.small_cluster import SmallCluster
 
 
 def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **state: Any) -> None:
@@ -47,3 +48,37 @@ def test_a_merge_that_leaves_out_a_bucket_loads_none_that_shared_transactions() 
     check({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
     with pytest.raises(CallerError, match="bucket 'us', which this command does not load"):
         check({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
+
+
+def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
+    """A backup from second 0 of Unix time, and its cluster's reply to `KV.RESTORE BEGIN`."""
+    cluster = SmallCluster()
+    node = cluster.nodes[1]
+    part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(node.view.metadata).hex(), [], False, 0, [])
+    state = cluster.call(lambda reply: node.begin_restore(b"", 0, reply)).document
+    return Backup("19700101T000000Z", Path(), {"n1": part}, {}, **more), state
+
+
+def test_keys_that_clients_displace_fail_a_restore_of_transactions() -> None:
+    backup, _ = backup_and_state(traces={b"bank": WRITTEN})
+    left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
+    whole = PartialRestore(backup, b"bank", b"copy", left_out, accepted=False)
+    assert whole.must_be_whole(b"bank") and not whole.must_be_whole(b"carts")
+    whole.check_result(0)
+    with pytest.raises(CallerError, match="half-applied in bucket 'copy'"):
+        whole.check_result(1)
+    assert not PartialRestore(backup, b"bank", b"copy", left_out, accepted=True).must_be_whole(b"bank")
+
+
+def test_a_merge_is_refused_if_the_cluster_may_have_forgotten_deletes(capfd: pytest.CaptureFixture[str]) -> None:
+    backup, state = backup_and_state()
+    grace_s = state["grace_ms"] / 1000
+    check_deletes_are_known(backup, state, True, grace_s - 1)
+    assert not capfd.readouterr().err
+    freed = {**state, "freed": backup.newest.cluster().ring.version + 1}
+    for found, now_s in ((state, grace_s + 1), (freed, 0)):
+        with pytest.raises(CallerError, match="--accept-revived-keys"):
+            check_deletes_are_known(backup, found, True, now_s)
+    check_deletes_are_known(backup, state, False, grace_s + 1)
+    check_deletes_are_known(backup, {**state, "cluster_id": "another"}, True, grace_s + 1)
+    assert capfd.readouterr().err.count("may return") == 2

@@ -76,6 +76,14 @@ def test_a_cluster_with_data_keeps_what_it_has_set(cluster: Cluster, capfd: pyte
     assert lines[3].endswith("quorate bucket set 'my carts' ttl=60")
 
 
+def test_a_merge_drops_no_siblings_and_adds_no_lifetimes(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+    table = BucketTable(buckets={**TABLE.buckets, b"safe": BucketSettings(w=3), b"new": BucketSettings(ttl=5)})
+    with ClusterLink(cluster.address, None) as link:
+        restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: bucket != b"new")
+    assert set(cluster.table.buckets) == {b"safe", b"new"}
+    assert "quorate bucket set pay w=3 conflicts=lww" in capfd.readouterr().err
+
+
 def test_a_bucket_under_another_name(cluster: Cluster) -> None:
     restore(cluster, False, b"pay", b"before")
     assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]})

@@ -6,11 +6,13 @@ would bring its old keys back, or mix them with a newer load. A read-only bucket
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Sequence
 from typing import Any, Final
 
 import click
 
+from quorate.core.backups import ID_FORMAT
 from quorate.core.errors import CallerError
 from quorate.core.merged_backups import Source
 from quorate.core.plain_text import printable
@@ -56,6 +58,23 @@ class LeftOut:
         if self.keys:
             advice = "To return a bucket to the backup, restore with --bucket BUCKET --replace"
             click.echo(f"{self.keys} keys were left out. {advice}", err=True)
+
+
+def check_deletes_are_known(backup: Backup, state: dict[str, Any], same_name: bool, now_s: float) -> None:
+    """Raises `CallerError` if the backup's own buckets may have forgotten later deletes. For others, it only warns:
+    they may have nothing to do with the backup."""
+    ring = backup.newest.cluster().ring
+    is_own = same_name and state.get("cluster_id") == ring.cluster_id
+    began_s = datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
+    if "grace_ms" in state and 1000 * (now_s - began_s) > state["grace_ms"]:
+        risk = f"backup {backup.id} is older than `grace`, so keys that were deleted since may return"
+    elif is_own and state.get("freed", 0) > ring.version:
+        risk = f"the cluster has forgotten deleted buckets since backup {backup.id}, so their keys may return"
+    else:
+        return
+    if is_own:
+        raise CallerError(f"nothing was restored: {risk}. Use a later backup, or add --accept-revived-keys")
+    click.echo(risk, err=True)
 
 
 class Sources:

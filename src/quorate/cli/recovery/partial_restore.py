@@ -38,6 +38,18 @@ class PartialRestore:
             reason = f"They may also have written {some_listed(others)}, which this command does not load"
             raise _refusal(torn, reason, "restore all buckets, without --bucket and --merge")
 
+    def must_be_whole(self, bucket: bytes) -> bool:
+        """True if every key of this bucket of the backup must get the backup's value."""
+        return bucket in self._loaded
+
+    def check_result(self, displaced: int) -> None:
+        """`displaced`: how many keys of such buckets have another value. A node that restarts forgets its hold."""
+        if displaced:
+            raise CallerError(
+                f"clients wrote {displaced} keys before they were restored, so transactions may be half-applied in "
+                f"{some_listed([self._target or one for one in self._loaded])}. Run the command again with --replace"
+            )
+
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
         """A key that the cluster has keeps its value, and the other keys of its transaction get the backup's."""
         targets = [self._target or one for one in self._loaded]

@@ -11,7 +11,7 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
 from functools import lru_cache, partial
 from itertools import chain
@@ -30,7 +30,7 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
-from quorate.cli.recovery.merged_buckets import LeftOut, Sources
+from quorate.cli.recovery.merged_buckets import LeftOut, Sources, check_deletes_are_known
 from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_indexes import restore_indexes
 from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
@@ -68,6 +68,7 @@ class _Job(NamedTuple):
     target: bytes
     left_out: LeftOut
     sources: Sources
+    whole: PartialRestore
     level: int
     """The cluster's feature level."""
 
@@ -87,6 +88,7 @@ class _Job(NamedTuple):
 @click.option(
     "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could be half-applied."
 )
+@click.option("--accept-revived-keys", is_flag=True, hidden=True, help="Merge even if deleted keys could return.")
 @click.option(
     "--hold-writes/--no-hold-writes",
     default=None,
@@ -132,6 +134,7 @@ def _restore(
     merge: bool,
     replace: bool,
     accept_partial_transactions: bool,
+    accept_revived_keys: bool,
     hold_writes: bool | None,
     users: bool | None,
     node: str,
@@ -149,14 +152,15 @@ def _restore(
         _check_empty(empty or merge or replace, target)
         states = _states(backup, members, password, target) if merge else []
         left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
-        job = _Job(backup, source, target, left_out, Sources(backup, [] if empty and hold_writes else states), level)
         whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
+        sources = Sources(backup, [] if empty and hold_writes else states)
+        job = _Job(backup, source, target, left_out, sources, whole, level)
         whole.check_backup()
+        if merge and not (empty or accept_revived_keys):
+            check_deletes_are_known(backup, states[0], source == target, time.time())
         if merge:
             whole.check_merge(begin, holds_writes=hold_writes is not False)
-        with ClusterLink(node, password) as link:
-            new = filter(begin, sorted(backup.buckets))
-            restore_properties(backup.newest.cluster().buckets, source, target, empty, link, new)
+        _properties(job, empty, begin, merge, node, password)
         held = _checked_kinds(job, empty, node, password) if merge else []
         if held and hold_writes is None:
             stack.enter_context(writes_held(members, password, held))
@@ -164,6 +168,7 @@ def _restore(
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
         loader = (_replace if replace else _load)(job, node, password)
+    whole.check_result(loader.displaced)
     if not replace:
         renew_streams(loader.tables, node, password)
     left_out.report()
@@ -198,6 +203,17 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
     with Link(node, password) as link:
         added = restore_users(backup.users, link) if wanted else []
         return added, bool(link.document("KV.USERS"))
+
+
+def _properties(
+    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], merge: bool, node: str, password: str | None
+) -> None:
+    def keeps_keys(bucket: bytes) -> bool:
+        return merge and not empty and not is_empty(bucket)
+
+    with ClusterLink(node, password) as link:
+        new = filter(is_empty, sorted(job.backup.buckets))
+        restore_properties(job.backup.newest.cluster().buckets, job.source, job.target, empty, link, new, keeps_keys)
 
 
 def _checked_kinds(job: _Job, empty: bool, node: str, password: str | None) -> list[bytes]:
@@ -296,13 +312,17 @@ class _Loader:
     def __init__(self, reader: BackupReader, job: _Job, staged: int) -> None:
         self._untraced = job.backup.untraced if job.level >= TRACES_LEVEL else set()
         self._left_out = job.left_out
-        self._source_of = lru_cache(BUCKETS_LISTED_MAX)(lambda bucket: job.sources.of(bucket, job.target or bucket))
+        self._kind_of = lru_cache(BUCKETS_LISTED_MAX)(
+            lambda bucket: (job.sources.of(bucket, job.target or bucket), job.whole.must_be_whole(bucket))
+        )
         self._staged = staged
         self.reader = reader
         self.count = 0
         """Records that the cluster has stored."""
         self.outcomes: Counter[str] = Counter()
         """Of `core.restored_keys`."""
+        self.displaced = 0
+        """Keys with another value than the backup's, in buckets that must be whole."""
         self.too_large = 0
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
@@ -326,10 +346,12 @@ class _Loader:
         with progress_bar(self.reader.partitions, time_left=True) as show_bar:
 
             async def work() -> None:
-                for commands, count in batches:
+                for commands, count, must_be_whole in batches:
                     for command, bucket in commands:
                         send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
-                        self.outcomes.update(json.loads(await self._patience.call(send)))
+                        outcomes = json.loads(await self._patience.call(send))
+                        self.outcomes.update(outcomes)
+                        self.displaced += outcomes.get("written_since", 0) if must_be_whole else 0
                     self.count += count
                     rate = self.count / max(0.001, time.monotonic() - self._began)
                     show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
@@ -337,29 +359,29 @@ class _Loader:
             async with ClusterAccess(node, password, self._patience.attempt_ms) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
 
-    def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int]]:
-        """Commands to send one after the other, each with a bucket in it, and the number of their records."""
-        batches = {source: _Batch(self._action(source)) for source in (None, *Source)}
+    def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:
+        """Commands to send one after the other, each with a bucket in it; their number of records; `must_be_whole`."""
+        batches = {(one, whole): _Batch(self._action(one)) for one in (None, *Source) for whole in (False, True)}
         for stored_key, stored in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
             if self._left_out.skips(bucket, self._target or bucket):
                 continue
             name = canonical_name(self._target or bucket, key)
             body = with_trace(stored) if bucket in self._untraced else stored
-            source = self._source_of(bucket)
+            source, whole = kind = self._kind_of(bucket)
             if key == DESCRIPTION_KEY:
                 self.tables.append(self._target or bucket)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
             elif roots_in(body):
-                yield _with_pages(self._action(source), name, self.reader.pages(body), body), 1
+                yield _with_pages(self._action(source), name, self.reader.pages(body), body), 1, whole
             else:
-                batch = batches[source]
+                batch = batches[kind]
                 if not batch.has_room(body):
-                    yield [batch.command()], batch.count
-                    batch = batches[source] = _Batch(self._action(source))
+                    yield [batch.command()], batch.count, whole
+                    batch = batches[kind] = _Batch(self._action(source))
                 batch.add(name, body)
-        yield from (([batch.command()], batch.count) for batch in batches.values() if batch.count)
+        yield from (([batch.command()], batch.count, whole) for (_, whole), batch in batches.items() if batch.count)
 
     def _action(self, source: Source | None) -> list[bytes]:
         if self._staged:

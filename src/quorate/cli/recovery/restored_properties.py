@@ -2,13 +2,14 @@
 
 Buckets for which this cluster has set any properties keep them. So do the defaults if the cluster holds data, as they
 also apply to buckets that the backup does not have. The command reports what differs, and how to change it.
+A merge changes neither `conflicts` nor `ttl` of a bucket that has keys.
 
 What a bucket inherited from the defaults is set for the bucket itself if it would inherit something else here.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import click
@@ -28,12 +29,19 @@ _REGIONS: Final = ("regions",)
 
 
 def restore_properties(
-    table: BucketTable, source: bytes, target: bytes, empty: bool, link: ClusterLink, new: Iterable[bytes] = ()
+    table: BucketTable,
+    source: bytes,
+    target: bytes,
+    empty: bool,
+    link: ClusterLink,
+    new: Iterable[bytes] = (),
+    keeps_keys: Callable[[bytes], bool] = lambda bucket: False,
 ) -> None:
     """Set the properties in `table`; if `source` is not empty, only those of this bucket, for bucket `target`.
 
     `empty`: the cluster, or the bucket, holds no data. `new`: buckets of the backup that hold no data here; it is read
-    only if the defaults differ. What the cluster is too small for is reported, and left out.
+    only if the defaults differ. `keeps_keys(bucket)`: it has keys that stay. What the cluster is too small for is
+    reported, and left out.
     """
     defaults = link.question("KV.DEFAULTS")
     wanted = {DEFAULTS: table.defaults, **table.buckets}
@@ -50,6 +58,8 @@ def restore_properties(
         name = bucket.decode(errors="replace")
         if name in present:
             _report_kept(name, present[name], settings)
+        elif _affects_keys(settings, defaults) and keeps_keys(bucket):
+            _report_kept(name, defaults, settings)
         else:
             _set(bucket, settings, not empty, link)
 
@@ -60,6 +70,11 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: st
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(node, password) as link:
                 changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
+
+
+def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
+    """Other `conflicts` would drop siblings, and another `ttl` would let clients' writes expire."""
+    return any(getattr(settings, name) not in (None, present[name]) for name in ("conflicts", "ttl"))
 
 
 def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:

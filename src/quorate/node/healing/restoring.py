@@ -138,6 +138,8 @@ class Restoring:
         return {
             "cluster_id": metadata.ring.cluster_id,
             "compares": True,  # Nodes before 0.4.0 do not know `KV.RESTORE MERGE`.
+            "grace_ms": max(self._ports.options.grace_ms, self._ports.options.collect_quiet_ms),
+            "freed": table.freed or 0,
             "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
             "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
         }
