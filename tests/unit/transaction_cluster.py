@@ -38,6 +38,9 @@ class Client:
     def hang_up(self) -> None:
         self._connection.connection_lost(ConnectionResetError())
 
+    def close_its_side(self) -> None:
+        self._connection.eof_received()
+
     def has_reply(self) -> bool:
         return not self._connection.pending and bool(self._transport.written)
 

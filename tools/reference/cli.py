@@ -21,8 +21,9 @@ _SIGNALS: Final = """
 
 | signal | effect on a node |
 |---|---|
-| SIGTERM, SIGINT | Completes running requests for up to two seconds, flushes to disk and exits. A second signal ends \
-it immediately, and loses no acknowledged write. |
+| SIGTERM, SIGINT | Completes running requests for up to two seconds, flushes to disk and exits. It waits 20 s more \
+for [pops in doubt](../use/redis.md#pops-during-failures). A second signal ends it immediately, and loses no \
+acknowledged write. |
 | SIGHUP | Reloads the [configuration](configuration.md) and certificates. Stops the node if its terminal was closed. |
 """
 _DESCRIBED_ELSEWHERE: Final = {"bench": "../evidence/performance.md", "sim": "../evidence/testing.md"}

@@ -60,8 +60,9 @@ _REQUESTS: Final = (
      f"{_size(limits.UNAUTHENTICATED_BYTES_MAX)} before authentication."),
     ("Pipeline", f"{limits.PIPELINE_REQUESTS_MAX} requests in flight", "Further commands wait in the socket."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
-    ("Attempts to put back an undelivered element", _time(limits.ABANDONED_POP_MS_MAX),
-     "If a blocked pop's client has left. The node then logs `could not put back`."),
+    ("Attempts to put back an undelivered element", f"{limits.ABANDONED_POP_MS_MAX // 3_600_000} hours",
+     f"{_time(limits.PUT_BACK_MS_MAX)} if a node has more than {limits.ABANDONED_POPS_MAX:,} pops in flight. "
+     "The node then logs `could not put back`."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
      f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "

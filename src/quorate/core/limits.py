@@ -159,9 +159,9 @@ WATCH_TURN_MS: Final = 100
 WATCHES_MAX: Final = 100_000
 """Watches of blocked clients that one replica keeps. Further clients notice a write within `WATCH_RENEWAL_MS`."""
 PUT_BACK_MS_MAX: Final = 60_000
-"""How long a blocking pop, or its undoing, holds the key's lock while it tries to learn the outcome of its write."""
-ABANDONED_POP_MS_MAX: Final = 60 * 60 * 1000
-"""How long a node tries to put back an element that a blocking pop could not deliver."""
+"""How long a client waits while the outcome of its pop is unknown. The node then continues alone."""
+ABANDONED_POP_MS_MAX: Final = 24 * 60 * 60 * 1000
+"""How long a node asks for the outcome of a pop or transaction, and tries to put back an undelivered element."""
 ABANDONED_POPS_MAX: Final = 10_000
 """With more pops in flight than this, a node gives up after `PUT_BACK_MS_MAX`."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB

@@ -85,7 +85,7 @@ class Session:
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _never
-        """While this is true, a transaction on one key continues beyond `resolve_ms`, without the key's lock."""
+        """While this is true, a transaction continues beyond `resolve_ms`, without the locks of its keys."""
         self.claimed: tuple[Key, VersionVector] | None = None
         """The source of a move, and the writes that a read of it must include (`moves`)."""
         self._options = options

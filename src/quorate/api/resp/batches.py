@@ -23,6 +23,7 @@ from quorate.api.resp.call import Call, encoded, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.key_order import NO_KEYS
 from quorate.api.resp.parser import held_bytes_of
+from quorate.api.resp.pops import until_known
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.core import limits
 from quorate.core.errors import CallerError
@@ -33,7 +34,7 @@ from quorate.data import slices
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
-from quorate.data.transactions.runner import WatchedKeyChanged, atomically
+from quorate.data.transactions.runner import WatchedKeyChanged
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -341,7 +342,7 @@ class _Batch:
                     await call.pause()
                     turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
 
-        failure = await call.outcome(atomically(call, part.keys, body, self._watched))
+        failure = await call.outcome(until_known(call, part.keys, body, self._watched))
         if failure is not None:
             reply = encoded(failure)
             for place in places:

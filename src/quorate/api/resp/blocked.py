@@ -9,12 +9,11 @@ TCP does not distinguish a half close from a close, so a half close also ends th
 Redis, the commands behind one that had to wait are then dropped. Once a reply is written to the socket it counts as
 delivered: the protocol has no acknowledgements.
 
-An element is put back only if its pop is known to be done (`data.transactions.doubts`), so it is never delivered twice.
+`pops` learns the outcome of a write that got no answer, and puts elements back.
 """
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
@@ -24,6 +23,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.liveness import keep_alive
+from quorate.api.resp.pops import IN_DOUBT, Pop, taking
 from quorate.core import limits
 from quorate.core.record_types import Context
 from quorate.core.store import Failure
@@ -38,14 +38,11 @@ if TYPE_CHECKING:
 
 _WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")
-_IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 _AGAIN: Final = Failure("overloaded", "another client's pop has written another key; retry", [], 10)
 """At feature level 1, two keys cannot change together. If the second write failed, the first element would be lost."""
 _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
-
-log = logging.getLogger("quorate.server")
 
 
 class Taken(NamedTuple):
@@ -53,7 +50,9 @@ class Taken(NamedTuple):
 
     reply: bytes
     undo: Callable[[Session], Operation[Failure | None]] | None = None
-    """Puts back what was taken."""
+
+    async def put_back(self, session: Session) -> Failure | None:
+        return None if self.undo is None else await self.undo(session)
 
 
 class Request(NamedTuple):
@@ -92,16 +91,13 @@ class BlockedClient:
         self._lines: list[Line] = []
         self._turns: deque[Line] = deque()
         """The lines in which it has the turn. An attempt is for the first."""
-        self._busy = False
-        """An attempt is in flight, or its elements are neither delivered nor put back."""
-        self._busy_since_ms = 0.0
+        self._pop: Pop[Taken] | None = None
+        """The attempt in flight, until its elements are delivered or put back."""
         self._waited = False
         self._timed_out = False
         self._failing_since_ms: float | None = None
         self._refusal = b""
         """The reply, once it is clear that this client must take nothing."""
-        self._taken: Taken | None = None
-        """By the current attempt, which may still fail."""
         self._seen: dict[Key, Context] = {}
         self._reply = b""
         """With the elements, between their removal and `hand_over`."""
@@ -110,7 +106,7 @@ class BlockedClient:
     def advance(self) -> None:
         """Do what is due, unless an attempt is in flight."""
         connection = self._connection
-        if self._busy or self._call.pending not in connection.blocked:
+        if self._pop is not None or self._call.pending not in connection.blocked:
             return
         # An element must not wait in this node's memory behind a reply that may take any time.
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
@@ -162,29 +158,18 @@ class BlockedClient:
             self._refusal = self._null
         return not self._refusal
 
-    def _keeps_resolving(self) -> bool:
-        """The client waits no longer. Only this node can save the element, so it keeps trying after the reply."""
-        server = self._server
-        in_time = server.clock.monotonic_ms() - self._busy_since_ms < limits.ABANDONED_POP_MS_MAX
-        if self._taken is None or not in_time or server.pops_in_flight > limits.ABANDONED_POPS_MAX:
-            return False
+    def _dismiss(self) -> None:
         if self._may_deliver():
-            self._refusal = replies.failure(_IN_DOUBT)
+            self._refusal = replies.failure(IN_DOUBT)
         self._finish(self._refusal)
-        return True
 
     def _attempt(self, keys: list[Key]) -> None:
-        self._busy, self._busy_since_ms = True, self._server.clock.monotonic_ms()
-        self._server.pops_in_flight += 1
-        call = self._call.fork()
-        call.resolve_ms = 0 if self._request.wanted is None else limits.PUT_BACK_MS_MAX
-        call.keeps_resolving = self._keeps_resolving
-        call.run(atomically(call, [*keys, *self._request.other_keys], partial(self._take, keys)), self._on_attempt)
+        self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
+        self._pop.start(partial(self._take, keys), self._on_attempt)
 
     async def _take(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace
         assert workspace is not None, "this is the body of a transaction"
-        self._taken = None
         taken = await self._request.take(call, keys, self._waited)
         if taken is None:
             self._seen = {key: workspace.reads[key].context for key in keys}
@@ -192,7 +177,6 @@ class BlockedClient:
             raise Failed(_ENDED)
         elif not call.spans(keys) and len(workspace.writes()) > 1:
             raise Failed(_AGAIN)
-        self._taken = taken
         return taken
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
@@ -207,22 +191,21 @@ class BlockedClient:
             self._leave_lines()
             if not self._connection.open:
                 self.hand_over()
-        elif result is not None and result.kind == "unknown" and self._taken and not self._may_deliver():
-            self._on_put_back(result)  # If the pop was not done, putting its element back would repeat it.
         elif result is not None:
+            has_taken = self._pop is not None and self._pop.taken is not None
             self._end_attempt()
-            self._on_failure(result)
+            self._on_failure(result, has_taken)
         else:
             self._end_attempt()
             self._wait()
 
-    def _on_failure(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure, has_taken: bool) -> None:
         """A client that waits rides out a short outage, such as the loss of a replica."""
         now_ms = self._server.clock.monotonic_ms()
         if self._failing_since_ms is None:
             self._failing_since_ms = now_ms
-        may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not self._taken)
-        if self._refusal:
+        may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not has_taken)
+        if self._refusal or (has_taken and failure.kind == "unknown" and not self._may_deliver()):
             self._finish(self._refusal)
         elif failure == _AGAIN:
             self._advance_later(0)
@@ -256,28 +239,17 @@ class BlockedClient:
         self.advance()
 
     def _put_back(self) -> None:
-        if self._taken is None or self._taken.undo is None:
-            self._on_put_back(None)
-            return
-        session = Session(self._server.database)  # The command may have ended, or its user may have lost its rights.
-        session.resolve_ms, session.keeps_resolving = limits.PUT_BACK_MS_MAX, self._keeps_resolving
-        session.run(self._taken.undo(session), self._on_put_back)
+        assert self._pop is not None, "it has taken something"
+        self._pop.put_back(self._on_put_back)
 
-    def _on_put_back(self, failure: Failure | None) -> None:
-        if failure is not None:
-            log.error(
-                "could not put back what %s may have taken from %r for the client at %s: %s",
-                self._command.name.upper(),
-                b" ".join(self._command.keys(self._arguments))[:128].decode(errors="backslashreplace"),
-                self._connection.address,
-                failure.message,
-            )
+    def _on_put_back(self) -> None:
         self._end_attempt()
         self._finish(self._refusal)
 
     def _end_attempt(self) -> None:
-        self._busy = False
-        self._server.pops_in_flight -= 1
+        assert self._pop is not None, "an attempt ends once"
+        self._pop.end()
+        self._pop = None
 
     def _leave_lines(self) -> None:
         lines, self._lines = self._lines, []
@@ -329,7 +301,8 @@ def blocking(
 
     async def without_waiting(call: Call, request: Request) -> bytes:
         keys = [*request.keys, *request.other_keys]
-        taken = await atomically(call, keys, lambda inside: request.take(inside, request.keys, False))
+        run = atomically if request.wanted is None else taking
+        taken: Taken | None = await run(call, keys, lambda inside: request.take(inside, request.keys, False))
         return request.null(call.resp3) if taken is None else taken.reply
 
     async def run(call: Call, given: list[bytes]) -> bytes:

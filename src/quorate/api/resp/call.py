@@ -7,11 +7,10 @@ reply. The same coroutine runs alone, in a transaction and in a script. Only its
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
-from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.pages.selections import BEING_SELECTED
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.data.keys import Key
@@ -19,9 +18,6 @@ from quorate.data.session import Operation, Session
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
-
-_LOCKED_IN_DOUBT_MS: Final = 500
-"""How long a pop in doubt keeps the other transactions of its key waiting."""
 
 
 class Call(Session):
@@ -47,13 +43,6 @@ class Call(Session):
 
     def key(self, name: bytes) -> Key:
         return self.connection.key(name)
-
-    def wait_for_outcome(self) -> None:
-        """For a pop, whose elements would be lost with an unknown outcome. It keeps asking while its client waits."""
-        clock = self.database.clock
-        ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
-        self.resolve_ms = _LOCKED_IN_DOUBT_MS
-        self.keeps_resolving = lambda: self.connected and clock.monotonic_ms() < ends_ms
 
     def reply(self, result: bytes | Failure) -> None:
         self.pending.fill(encoded(result))

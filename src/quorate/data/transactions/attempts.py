@@ -29,7 +29,6 @@ CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing 
 _ATTEMPTS_MIN: Final = 3
 """Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
 _TICKET_RANDOM_BITS: Final = 20
-_ASK_AFTER_MS: Final = 100
 _THRIFTY_RACES_MAX: Final = 2
 """After so many lost races, a transaction reserves all its keys, and no longer guesses."""
 
@@ -156,7 +155,7 @@ class Attempts:
         result: T | PutResult | Failure | None = await session.fork().outcome(commit)
         if isinstance(result, Failure) and result.kind == "unknown":
             doubt = Doubt(self._database, labelled, sent_ms, close, result)
-            result = await doubt.resolve(_ASK_AFTER_MS, lambda: clock.monotonic_ms() - sent_ms <= session.resolve_ms)
+            result = await doubt.resolve(lambda: clock.monotonic_ms() - sent_ms <= session.resolve_ms)
             if result is None:
                 self.doubt = doubt
                 raise Failed(doubt.failure)

@@ -10,11 +10,15 @@ Rejected: repeating the commit. A pop could then take an element long after its 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from quorate.core import receipts
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.data.database import Database
 from quorate.data.session import Session
+
+_ASK_AFTER_MS: Final = 100
+_ASK_AFTER_MS_MAX: Final = 1_000
 
 
 class Doubt:
@@ -29,18 +33,20 @@ class Doubt:
         self.close = close
         self.failure = failure
 
-    async def resolve(self, interval_ms: int, is_wanted: Callable[[], bool]) -> PutResult | Failure | None:
+    async def resolve(self, is_wanted: Callable[[], bool]) -> PutResult | Failure | None:
         """Ask while `is_wanted`. A failure: the outcome can never be known. None: it is not known yet."""
         transactions = self._database.store.transactions()
         assert transactions is not None, "labels need feature level 2"
         session = Session(self._database)  # The command that began the commit may end first.
         while is_wanted():
-            await session.pause(interval_ms)
+            await session.pause(min(max(self._age_ms() / 4, _ASK_AFTER_MS), _ASK_AFTER_MS_MAX))
             self._request = transactions.inquiry(self._request)
             result = await session.outcome(session.put(self._request))
             if isinstance(result, PutResult):
-                age_ms = self._database.clock.monotonic_ms() - self._sent_ms
-                return result if result.done or age_ms < transactions.receipts_last_ms() else self.failure
+                return result if result.done or self._age_ms() < transactions.receipts_last_ms() else self.failure
             if result.kind in ("caller", "wrong type") or receipts.is_final(result):
                 return self.failure
         return None
+
+    def _age_ms(self) -> float:
+        return self._database.clock.monotonic_ms() - self._sent_ms

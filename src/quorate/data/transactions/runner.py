@@ -31,10 +31,8 @@ P = ParamSpec("P")
 INTERLEAVED: Final = "other clients could write in between"
 """Why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
-_ASK_LATE_AFTER_MS: Final = 1_000
 _KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
 """Older reads are repeated: their keys may well have changed, and their reservations need renewing."""
-_NOT_DONE: Final = Failure("unavailable", "not done: the replicas of the key did not answer in time; retry")
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -338,7 +336,10 @@ class _Batch:
                 self._unlock()
 
     def _resolve_late(self, doubt: Doubt, unknown: Failure) -> None:
-        """Transactions that need the outcome of the commit wait for it without the lock. The others end now."""
+        """Transactions that need the outcome of the commit wait for it without the lock. The others end now.
+
+        If the commit was not done, those that still wait begin again, as after a lost race.
+        """
         waiting = list(zip(self._transactions, self._outcomes, strict=True))
 
         def is_wanted() -> bool:
@@ -351,7 +352,11 @@ class _Batch:
 
         def end(result: PutResult | Failure | None) -> None:
             doubt.close()
-            failure = unknown if not isinstance(result, PutResult) else None if result.done else _NOT_DONE
+            if isinstance(result, PutResult) and not result.done:
+                if is_wanted():
+                    _Batch([one for one, _ in waiting], self._keys, self._watched, self._alone).start()
+                return
+            failure = None if isinstance(result, PutResult) else unknown
             for effect in self._after_commit if failure is None else ():
                 effect()
             for transaction, outcome in waiting:
@@ -359,7 +364,7 @@ class _Batch:
                     transaction.session.has_written = True
                 self._reply(transaction, failure or outcome)
 
-        steps.run(doubt.resolve(_ASK_LATE_AFTER_MS, is_wanted), end)
+        steps.run(doubt.resolve(is_wanted), end)
 
     def _reply(self, transaction: _Transaction, outcome: Any) -> None:
         failed = isinstance(outcome, Failure | WatchedKeyChanged)

@@ -1,4 +1,4 @@
-"""Lists and sorted sets as queues: take elements, and put them back if they cannot be delivered.
+"""Lists, sets and sorted sets as queues: take elements, and put them back if they cannot be delivered.
 
 A list element returns to its place among the others. A member of a sorted set returns with its score, unless it was
 added again. If the pop has emptied the key, the key gets its expiry back.
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, cast
 
-from quorate.core.cells import LIST
+from quorate.core.cells import LIST, SET
 from quorate.core.changes import IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.record_types import Cell, Context
@@ -21,9 +21,10 @@ from quorate.core.store import Failure, GetResult
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
-from quorate.data.types import cells, expiry, lists, sorted_sets
+from quorate.data.types import cells, expiry, lists, sets, sorted_sets
 
 _RETRY_MS: Final = 200
+_RESTORED_PER_TURN: Final = 32
 
 
 class Elements(NamedTuple):
@@ -32,16 +33,18 @@ class Elements(NamedTuple):
     key: Key
     kind: bytes
     last: bool
-    entries: list[tuple[float, bytes]]
-    """Scores and values, from the end inwards. In a list, the scores are 0."""
-    places: list[bytes]
-    """The names of a list's cells."""
     expiry_ms: int
     """The key's own."""
+    values: Sequence[bytes] = ()
+    """Of a list, from the end inwards, or of a set."""
+    places: Sequence[Cell] = ()
+    """The cells of a list."""
+    entries: Sequence[tuple[float, bytes]] = ()
+    """The scores and members of a sorted set, from the end inwards."""
 
     async def put_back(self, session: Session) -> Failure | None:
         """Undo `take`."""
-        return await _persistently(session, [self.key], self.restore)
+        return await persistently(session, [self.key], self.restore)
 
     async def restore(self, session: Session) -> None:
         key = self.key
@@ -49,8 +52,12 @@ class Elements(NamedTuple):
             return
         was_empty = not (await _look(session, key)).found
         if self.kind == LIST:
-            for place, (_, value) in reversed(list(zip(self.places, self.entries, strict=True))):
-                await lists.restore(session, key, place, value, left=not self.last)
+            for at in reversed(range(len(self.values))):
+                await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
+                if at and not at % _RESTORED_PER_TURN:
+                    await session.pause()
+        elif self.kind == SET:
+            await sets.add(session, key, self.values)
         else:
             await sorted_sets.assign(session, key, self.entries, IF_ABSENT)
         if was_empty and self.expiry_ms >= 0:
@@ -67,11 +74,11 @@ class Moved(NamedTuple):
 
     @property
     def value(self) -> bytes:
-        return self.taken.entries[0][1]
+        return self.taken.values[0]
 
     async def put_back(self, session: Session) -> Failure | None:
         """Undo `move`, unless another client has taken the element from the target."""
-        return await _persistently(session, [self.taken.key, self.target], self._move_back)
+        return await persistently(session, [self.taken.key, self.target], self._move_back)
 
     async def _move_back(self, session: Session) -> None:
         if await _has(session, self.target, self.place, self.value):
@@ -85,14 +92,19 @@ async def holds(session: Session, key: Key, kind: bytes) -> bool:
     return collection is not None and collection.cells[0].name[:1] == kind
 
 
-async def take(session: Session, key: Key, kind: bytes, last: bool, count: int) -> Elements | None:
-    """Remove up to `count` elements. None: there are none."""
+async def take(
+    session: Session, key: Key, kind: bytes, last: bool, count: int, will_undo: bool = True
+) -> Elements | None:
+    """Remove up to `count` elements. None: there are none. Without `will_undo`, it does not read the key's lifetime."""
 
     async def body(inside: Session) -> Elements | None:
-        expiry_ms = (await _look(inside, key)).own_expiry_ms
+        expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
+        if kind == SET:
+            members = await sets.pop(inside, key, count)
+            return Elements(key, kind, last, expiry_ms, members) if members else None
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
-            return Elements(key, kind, last, entries, [], expiry_ms) if entries else None
+            return Elements(key, kind, last, expiry_ms, entries=entries) if entries else None
         found = await _end(inside, key, count, last)
         if found:
             await cells.change(inside, key, [Change(REMOVE, cell.name) for cell in found])
@@ -112,8 +124,7 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
 
 
 def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
-    entries = [(0.0, cast(bytes, cell.value)) for cell in found]
-    return Elements(key, LIST, last, entries, [cell.name for cell in found], expiry_ms)
+    return Elements(key, LIST, last, expiry_ms, [cast(bytes, cell.value) for cell in found], found)
 
 
 async def _look(session: Session, key: Key) -> GetResult:
@@ -130,9 +141,7 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
     return any(cell.value == value for cell in await cells.look(session, key, LIST, lambda found: found.named(place)))
 
 
-async def _persistently(
-    session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]
-) -> Failure | None:
+async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
     """Retries for `PUT_BACK_MS_MAX`, and then while the session keeps resolving. Returns the last failure."""
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeVar, cast
 from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
 from quorate.core.changes import ADDED, ALWAYS, CHANGED, IF_SCORE_WITHIN, REMOVE, Change
 from quorate.core.errors import CallerError
-from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX, CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
+from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.layout import SCORE_BYTES
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.record_types import Cells
@@ -22,7 +22,7 @@ from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically_across, atomically_if_possible, read_modify_write
+from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
 from quorate.data.types import algebra, cells, pops
 
 T = TypeVar("T")
@@ -154,21 +154,6 @@ class Between(NamedTuple):
 
 
 Range = ByRank | Between
-
-
-async def pop_first(session: Session, keys: Sequence[Key], count: int, highest: bool) -> tuple[int, list[Entry]] | None:
-    """Pop from the first key that has members. Returns its index, and the entries."""
-
-    async def try_each(session: Session) -> tuple[int, list[Entry]] | None:
-        for index, key in enumerate(keys):
-            if entries := await pop(session, key, count, highest):
-                return index, entries
-            await session.pause()  # There may be many keys, and the store may answer each immediately.
-        return None
-
-    if len(keys) > ATOMIC_COMMAND_KEYS_MAX:
-        return await try_each(session)
-    return await atomically_across(session, keys, try_each)
 
 
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:

@@ -16,6 +16,8 @@ from quorate.api.resp.server import RespServer
 from quorate.api.tls import has_all
 
 DRAIN_MS: Final = 2_000
+POPS_DRAIN_MS: Final = 20_000
+"""For pops and transactions in doubt. The supervisors in `deploy/` kill a node after 30 s."""
 _LOOK_AGAIN_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """The event loop does not report when it has sent the last 64 KiB of a TLS connection."""
@@ -36,6 +38,8 @@ async def drain(server: RespServer | HttpServer) -> None:
 
     log.info("stopping: %d %s are connected", len(clients), what)
     server.close()
+    if isinstance(server, RespServer):
+        await _finish_pops(server, POPS_DRAIN_MS)
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + DRAIN_MS / 1000
     while waiting() and now_s() < until_s:
@@ -47,15 +51,16 @@ async def drain(server: RespServer | HttpServer) -> None:
         await asyncio.sleep(_LAST_BYTES_S)
     server.abort()
     if isinstance(server, RespServer):
-        await _finish_pops(server)
+        await _finish_pops(server, DRAIN_MS)
+        if count := server.pops_in_flight:
+            log.error("stopping with %d pops or transactions in doubt; what they have taken may be lost", count)
 
 
-async def _finish_pops(server: RespServer) -> None:
-    """Wait, for at most `DRAIN_MS`, until blocking pops have put back the elements that they could not deliver."""
+async def _finish_pops(server: RespServer, most_ms: int) -> None:
+    """Wait until pops know their outcomes, and have delivered their elements or put them back."""
     now_s = asyncio.get_running_loop().time
-    until_s = now_s() + DRAIN_MS / 1000
+    until_s = now_s() + most_ms / 1000
     while server.pops_in_flight:
         if now_s() >= until_s:
-            log.error("stopping during %d blocking pops; their elements may be lost", server.pops_in_flight)
             return
         await asyncio.sleep(_LOOK_AGAIN_S)

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp import call
 from quorate.core import limits
 from quorate.core.store import Failure, PutRequest
 from quorate.core.transactions import COMMIT
@@ -44,11 +43,10 @@ class Outage:
         self._ended = True
 
 
-def begin(
-    pop: tuple[Any, ...], done: bool, push: str = f"RPUSH {KEY} job"
-) -> tuple[TransactionCluster, Client, Outage]:
+def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:
     cluster = TransactionCluster()
-    cluster.client(2).call(*push.split())
+    for command in before or [f"RPUSH {KEY} job"]:
+        cluster.client(2).call(*command.split())
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(pop)
     cluster.run_until(lambda: outage.commit is not None)
@@ -111,6 +109,7 @@ PLAIN_POPS = {
     f"LPOP {KEY}": f"RPUSH {KEY} job",
     f"RPOP {KEY} 2": f"RPUSH {KEY} job",
     f"LMPOP 2 b:empty {KEY} LEFT": f"RPUSH {KEY} job",
+    f"LMOVE {KEY} b:work LEFT LEFT": f"RPUSH {KEY} job",
     f"SPOP {KEY}": f"SADD {KEY} job",
     f"ZPOPMIN {KEY}": f"ZADD {KEY} 1 job",
     f"ZMPOP 2 b:empty {KEY} MAX": f"ZADD {KEY} 1 job",
@@ -124,10 +123,102 @@ def test_a_pop_that_does_not_block_waits_for_its_outcome(pop: str, done: bool) -
     cluster.world.run(3_000)
     assert not worker.has_reply()
     outage.end()
-    reply = str(worker.reply())
-    delivered = "'job'" in reply
-    assert delivered or (not done and reply.startswith("UNAVAILABLE")), reply
-    assert worker.call("EXISTS", KEY) == (not delivered)
+    assert "'job'" in str(worker.reply())
+    assert worker.call("EXISTS", KEY) == 0
+
+
+@pytest.mark.parametrize("pop", PLAIN_POPS)
+@pytest.mark.parametrize("done", [False, True])
+@pytest.mark.parametrize("end", ["reset", "close", "time limit"])
+def test_a_pop_whose_client_waits_no_longer_leaves_the_key_as_it_was(
+    pop: str, done: bool, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 2_000)
+    cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop], f"EXPIRE {KEY} 1000")
+    cluster.world.run(1_000)
+    if end == "time limit":
+        assert str(worker.reply()).startswith("UNKNOWN")
+    else:
+        worker.hang_up() if end == "reset" else worker.close_its_side()
+    cluster.world.run(3_000)
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    other = cluster.client(2)
+    assert 0 < other.call("TTL", KEY) <= 1_000 and other.call("EXISTS", "b:work") == 0
+    assert "'job'" in str(other.call(*pop.split())) and other.call("EXISTS", KEY) == 0
+
+
+def test_a_client_that_closes_its_side_after_a_pop_gets_the_element() -> None:
+    worker = TransactionCluster().client(1)
+    worker.call("RPUSH", KEY, "job")
+    worker.send(("LPOP", KEY))
+    worker.close_its_side()
+    assert worker.reply() == b"job"
+
+
+@pytest.mark.parametrize("pop", ["LPOP", "RPOP"])
+def test_many_elements_return_in_their_order(pop: str) -> None:
+    jobs = [b"%d" % number for number in range(200)]
+    cluster, worker, outage = begin((pop, KEY, 150), True, f"RPUSH {KEY} {b' '.join(jobs).decode()}")
+    worker.hang_up()
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    assert cluster.client(2).call("LRANGE", KEY, 0, -1) == jobs
+
+
+def test_entries_of_a_stream_return_to_their_group() -> None:
+    read = ("XREADGROUP", "GROUP", "g", "c", "NOACK", "STREAMS", KEY, ">")
+    cluster, worker, outage = begin(read, True, f"XADD {KEY} 1-1 name job", f"XGROUP CREATE {KEY} g 0")
+    worker.hang_up()
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    assert "'job'" in str(cluster.client(2).call(*read))
+
+
+POP_AND_COUNT = "redis.call('INCR', KEYS[2]) return redis.call('LPOP', KEYS[1])"
+TRANSACTIONS = {
+    "one key": [("MULTI",), ("LRANGE", KEY, 0, 0), ("LTRIM", KEY, 1, -1), ("EXEC",)],
+    "two keys": [("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
+    "watched": [("WATCH", KEY), ("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
+    "script": [("EVAL", POP_AND_COUNT, 2, KEY, "b:count")],
+}
+
+
+@pytest.mark.parametrize("name", TRANSACTIONS)
+@pytest.mark.parametrize("done", [False, True])
+def test_a_transaction_waits_for_its_outcome_and_runs_once(name: str, done: bool) -> None:
+    cluster = TransactionCluster()
+    other = cluster.client(2)
+    other.call("RPUSH", KEY, "job", "next")
+    worker, outage = cluster.client(1), Outage(cluster, done)
+    worker.send(*TRANSACTIONS[name])
+    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    assert not worker.has_reply() and not cluster.pending()
+    outage.end()
+    assert "'job'" in str(worker.reply())
+    assert other.call("LRANGE", KEY, 0, -1) == [b"next"]
+    assert other.call("GET", "b:count") == (None if name == "one key" else b"1")
+
+
+def test_a_transaction_that_was_not_done_still_notices_a_change_of_its_watched_key() -> None:
+    cluster = TransactionCluster()
+    other = cluster.client(2)
+    other.call("RPUSH", KEY, "job", "next")
+    worker, outage = cluster.client(1), Outage(cluster, done=False)
+    worker.send(*TRANSACTIONS["watched"])
+    cluster.world.run(8_000)
+    assert other.call("LPOP", KEY) == b"job"
+    outage.end()
+    assert worker.reply() is None and other.call("LLEN", KEY) == 1
+
+
+def test_a_transaction_in_doubt_is_not_repeated_after_its_client_has_left() -> None:
+    cluster, worker, outage = begin(("EVAL", POP_AND_COUNT, 2, KEY, "b:count"), done=False)
+    cluster.world.run(8_000)
+    worker.close_its_side()
+    outage.end()
+    cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
+    assert cluster.client(2).call("LRANGE", KEY, 0, -1) == [b"job"]
 
 
 def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
@@ -145,6 +236,6 @@ def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
 
 
 def test_a_pop_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(call, "PUT_BACK_MS_MAX", 2_000)
+    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 2_000)
     _, worker, _ = begin(("LPOP", KEY), done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

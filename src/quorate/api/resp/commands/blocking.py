@@ -15,10 +15,10 @@ from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands import scores
 from quorate.api.resp.options import INTEGER_MAX
+from quorate.api.resp.pops import taking
 from quorate.core.cells import LIST, SORTED_SET
 from quorate.core.errors import CallerError
 from quorate.data.keys import Key
-from quorate.data.transactions.runner import atomically
 from quorate.data.types import lists, queues
 
 _TIMEOUT_S_MAX: Final = 1e9
@@ -53,13 +53,15 @@ def _positive(text: bytes, name: str) -> int:
 
 
 def _one(taken: queues.Elements, resp3: bool) -> list[bytes]:
-    score, value = taken.entries[0]
-    return [replies.bulk(value)] if taken.kind == LIST else [replies.bulk(value), replies.double(score, resp3)]
+    if taken.kind == LIST:
+        return [replies.bulk(taken.values[0])]
+    score, member = taken.entries[0]
+    return [replies.bulk(member), replies.double(score, resp3)]
 
 
 def _many(taken: queues.Elements, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
-        return [replies.bulks([value for _, value in taken.entries])]
+        return [replies.bulks(list(taken.values))]
     return [scores.pairs(taken.entries, resp3)]
 
 
@@ -115,12 +117,7 @@ async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key …] LEFT | RIGHT [COUNT n]"""
     request = _multiple(call, arguments[1:], LIST)
     lists.require_order(call, request.keys)
-    call.wait_for_outcome()
-
-    async def take(inside: Call) -> Taken | None:
-        return await request.take(inside, request.keys, False)
-
-    taken = await (atomically(call, request.keys, take) if call.spans(request.keys) else take(call))
+    taken = await taking(call, request.keys, lambda inside: request.take(inside, request.keys, False))
     return replies.null_array(call.resp3) if taken is None else taken.reply
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
-from quorate.api.resp import long_replies, replies
+from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
+from quorate.core.cells import LIST
 from quorate.core.errors import CallerError
-from quorate.data.types import lists
+from quorate.data.types import lists, queues
 
 _GROUP: Final = "list"
 _POSITION_OPTIONS: Final[dict[bytes, Convert]] = {
@@ -47,11 +48,13 @@ def _pop(left: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
-        call.wait_for_outcome()
-        taken = await lists.pop(call, call.key(arguments[1]), count, left)
+        key = call.key(arguments[1])
+        if not count:
+            return replies.null_array(call.resp3) if await lists.pop(call, key, 0, left) is None else replies.bulks([])
+        taken = await pops.from_first(call, [key], LIST, not left, count)
         if not counted:
-            return replies.optional(taken[0] if taken else None, call.resp3)
-        return replies.null_array(call.resp3) if taken is None else replies.bulks(taken)
+            return replies.optional(taken.values[0] if taken else None, call.resp3)
+        return replies.null_array(call.resp3) if taken is None else replies.bulks(list(taken.values))
 
     return run
 
@@ -117,7 +120,13 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
     if not {*ends} <= {b"LEFT", b"RIGHT"}:
         raise CallerError("syntax error; after the keys, LEFT or RIGHT must stand for each")
     source, target = call.key(arguments[1]), call.key(arguments[2])
-    return replies.optional(await lists.move(call, source, target, ends[0] == b"LEFT", ends[1] == b"LEFT"), call.resp3)
+    from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
+    if not pops.can_put_back(call, [source, target]):
+        return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
+    moved = await pops.taking(
+        call, [source, target], lambda inside: queues.move(inside, source, target, not from_left, not to_left)
+    )
+    return replies.optional(None if moved is None else moved.value, call.resp3)
 
 
 COMMANDS = [

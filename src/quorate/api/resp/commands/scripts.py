@@ -11,11 +11,12 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import integer_amount
+from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, flags_of
 from quorate.core.errors import CallerError
 from quorate.data.keys import require_no_conflicts
-from quorate.data.transactions.runner import INTERLEAVED, atomically
+from quorate.data.transactions.runner import INTERLEAVED
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -47,7 +48,7 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
         async def body(call: Call) -> bytes:
             return scripts.run(digest, source, invocation, ScriptCalls(call.fork(), only_reads).reply_to)
 
-        return await atomically(call, keys, body)
+        return await until_known(call, keys, body)
 
     return run
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.resp import long_replies, replies
+from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
@@ -35,8 +35,8 @@ async def smismember(call: Call, arguments: list[bytes]) -> bytes:
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
     count = count_of(arguments, 0)
-    call.wait_for_outcome()
-    taken = await sets.pop(call, call.key(arguments[1]), 1 if count is None else count)
+    found = await pops.from_first(call, [call.key(arguments[1])], SET, False, 1 if count is None else count)
+    taken = found.values if found else ()
     if count is None:
         return replies.optional(taken[0] if taken else None, call.resp3)
     return replies.members(map(replies.bulk, taken), call.resp3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
-from quorate.api.resp import long_replies, replies
+from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import scores
@@ -14,7 +14,9 @@ from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.core.cells import SORTED_SET
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
+from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX
 from quorate.data import slices
+from quorate.data.keys import require_lasting_kind
 from quorate.data.types import sorted_sets
 
 _GROUP: Final = "sorted-set"
@@ -93,9 +95,9 @@ def _pop(highest: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         counted = len(arguments) == 3
         count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
-        call.wait_for_outcome()
-        entries = await sorted_sets.pop(call, call.key(arguments[1]), count, highest)
-        return await scores.members(call, entries.copy(), True) if counted else scores.flat(entries, call.resp3)
+        taken = await pops.from_first(call, [call.key(arguments[1])], SORTED_SET, highest, count)
+        entries = list(taken.entries if taken else ())
+        return await scores.members(call, entries, True) if counted else scores.flat(entries, call.resp3)
 
     return run
 
@@ -109,11 +111,14 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, MIN or MAX must stand")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
     keys = [call.key(name) for name in names]
-    call.wait_for_outcome()
-    found = await sorted_sets.pop_first(call, keys, count, end == b"MAX")
-    if found is None:
-        return replies.null_array(call.resp3)
-    return replies.array([replies.bulk(names[found[0]]), scores.pairs(found[1], call.resp3)])
+    is_whole = len(keys) <= ATOMIC_COMMAND_KEYS_MAX and call.spans(keys)
+    if not is_whole and 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX:
+        require_lasting_kind(call.store, keys)
+    for part in [keys] if is_whole else [[key] for key in keys]:
+        if taken := await pops.from_first(call, part, SORTED_SET, end == b"MAX", count):
+            return replies.array([replies.bulk(names[keys.index(taken.key)]), scores.pairs(taken.entries, call.resp3)])
+        await call.pause()  # There may be many keys, and the store may answer each immediately.
+    return replies.null_array(call.resp3)
 
 
 _ANY: Final = ANY_NUMBER

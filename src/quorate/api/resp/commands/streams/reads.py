@@ -162,7 +162,8 @@ class _GroupRead:
         """If this fails, the entries stay pending, and other consumers can claim them."""
         for key, delivery in deliveries:
             take_back = partial(groups.take_back, name=self.group, delivery=delivery)
-            if failure := await session.outcome(access.update(session, key, take_back)):
+            undo = partial(access.update, key=key, function=take_back)
+            if failure := await queues.persistently(session, [key], undo):
                 return failure
         return None
 

@@ -1,0 +1,199 @@
+"""Keeps the node from losing what a pop has taken when the pop's write gets no answer, or its client has left.
+
+The node asks for the outcome until it learns it (`data.transactions.doubts`). An element then goes to the client, or
+back into its key. It is put back only if its pop is known to be done, so it is never delivered twice.
+
+A transaction or script also waits for its outcome, but is never undone: other clients may have acted on its writes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, Generic, Protocol, TypeVar
+
+from quorate.api.resp.call import Call
+from quorate.core import limits, steps
+from quorate.core.record_types import Context
+from quorate.core.store import Failure
+from quorate.data.failures import Failed
+from quorate.data.keys import Key
+from quorate.data.session import Operation, Session
+from quorate.data.transactions.runner import atomically
+from quorate.data.types import queues
+
+IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
+LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
+_LOCKED_IN_DOUBT_MS: Final = 500
+"""How long a write in doubt keeps the other transactions of its keys waiting."""
+_HALF_CLOSED_MS: Final = 500
+"""A client that has closed its side may still read. If a reply takes longer than this, it has probably timed out."""
+
+log = logging.getLogger("quorate.server")
+
+
+class Returnable(Protocol):
+    async def put_back(self, session: Session) -> Failure | None: ...
+
+
+T = TypeVar("T")
+S = TypeVar("S", bound=Session)
+R = TypeVar("R", bound=Returnable)
+
+
+class Pop(Generic[R]):
+    """One attempt to take elements. It is in flight until `end`: they are then delivered or put back, if there are any.
+
+    `dismiss` must reply to the client, unless it has its reply. The node then continues alone.
+    """
+
+    def __init__(self, call: Call, keys: Sequence[Key], dismiss: Callable[[], None]) -> None:
+        self._call = call
+        self._server = call.connection.server
+        self._keys = keys
+        self._dismiss = dismiss
+        self._began_ms = self._server.clock.monotonic_ms()
+        self.taken: R | None = None
+        """By the latest run of the transaction, which may still fail."""
+
+    def start(self, take: Callable[[Call], Operation[R | None]], then: Callable[[R | Failure | None], None]) -> None:
+        """`take` is the body of a transaction."""
+
+        async def body(inside: Call) -> R | None:
+            self.taken = None
+            self.taken = await take(inside)
+            return self.taken
+
+        def on_result(result: R | Failure | None) -> None:
+            if isinstance(result, Failure) and result.kind == "unknown" and self.taken is not None:
+                self._report_loss(result)  # If the pop was not done, putting its element back would repeat it.
+            then(result)
+
+        self._server.pops_in_flight += 1
+        call = self._resolving(self._call.fork())
+        call.run(atomically(call, self._keys, body), on_result)
+
+    def put_back(self, then: Callable[[], None]) -> None:
+        def on_result(failure: Failure | None) -> None:
+            if failure is not None:
+                self._report_loss(failure)
+            then()
+
+        assert self.taken is not None, "the pop is done"
+        # The command may have ended, or its user may have lost its rights.
+        session = self._resolving(Session(self._server.database))
+        session.run(self.taken.put_back(session), on_result)
+
+    def end(self) -> None:
+        self._server.pops_in_flight -= 1
+
+    def _resolving(self, session: S) -> S:
+        session.resolve_ms, session.keeps_resolving = _LOCKED_IN_DOUBT_MS, self._keeps_resolving
+        return session
+
+    def _keeps_resolving(self) -> bool:
+        """Only this node can save the element, so it keeps trying after the client has got its reply."""
+        age_ms = self._server.clock.monotonic_ms() - self._began_ms
+        if age_ms < limits.PUT_BACK_MS_MAX:
+            return True
+        is_full = self._server.pops_in_flight > limits.ABANDONED_POPS_MAX
+        if self.taken is None or is_full or age_ms >= limits.ABANDONED_POP_MS_MAX:
+            return False
+        self._dismiss()
+        return True
+
+    def _report_loss(self, failure: Failure) -> None:
+        log.error(
+            "could not put back what a pop may have taken from %r for the client at %s: %s",
+            b" ".join([b":".join(key) for key in self._keys])[:128].decode(errors="backslashreplace"),
+            self._call.connection.address,
+            failure.message,
+        )
+
+
+class _PlainPop(Generic[R]):
+    """A pop that does not block. Unlike `blocked`, it serves a client that has closed its side, if that is quick."""
+
+    def __init__(self, call: Call, keys: Sequence[Key], reply: Callable[[R | Failure | None], None]) -> None:
+        self._call = call
+        self._reply = reply
+        self._has_replied = False
+        self._began_ms = call.database.clock.monotonic_ms()
+        self._pop = Pop[R](call, keys, lambda: self._reply_once(IN_DOUBT))
+
+    def start(self, take: Callable[[Call], Operation[R | None]]) -> None:
+        async def unless_left(inside: Call) -> R | None:
+            taken = await take(inside)
+            if taken is not None and self._has_left():
+                raise Failed(LEFT)
+            return taken
+
+        self._pop.start(unless_left, self._on_result)
+
+    def _has_left(self) -> bool:
+        call = self._call
+        is_slow = call.database.clock.monotonic_ms() - self._began_ms >= _HALF_CLOSED_MS
+        return self._has_replied or not call.connected or (is_slow and call.connection.hung_up())
+
+    def _on_result(self, result: R | Failure | None) -> None:
+        if result is None or isinstance(result, Failure) or not self._has_left():
+            self._end(result)
+        else:
+            self._pop.put_back(lambda: self._end(IN_DOUBT))
+
+    def _end(self, result: R | Failure | None) -> None:
+        self._pop.end()
+        self._reply_once(result)
+
+    def _reply_once(self, result: R | Failure | None) -> None:
+        if not self._has_replied:
+            self._has_replied = True
+            self._reply(result)
+
+
+def can_put_back(call: Call, keys: Sequence[Key]) -> bool:
+    """True if a pop from these keys is a transaction of its own."""
+    return call.workspace is None and call.spans(keys)
+
+
+async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
+    """Run a pop that does not block. None: there is nothing to take."""
+    if not can_put_back(call, keys):
+        return await take(call)
+    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop[R](call, keys, resume).start(take))
+    if isinstance(result, Failure):
+        raise Failed(result)
+    call.has_written = call.has_written or result is not None
+    return result
+
+
+async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Elements | None:
+    """Pop from the first of these keys that has elements."""
+    will_undo = can_put_back(call, keys)
+
+    async def take(inside: Call) -> queues.Elements | None:
+        for at, key in enumerate(keys):
+            if at:
+                await inside.pause()  # There may be many keys, and the store may answer each immediately.
+            if taken := await queues.take(inside, key, kind, last, count, will_undo):
+                return taken
+        return None
+
+    return await taking(call, keys, take)
+
+
+async def until_known(
+    call: Call, keys: Iterable[Key], body: Callable[[Call], Operation[T]], watched: Mapping[Key, Context] | None = None
+) -> T:
+    """`atomically`, for a transaction or script, which may pop. It asks for its outcome while its client waits."""
+    if call.workspace is not None:
+        return await body(call)
+    server = call.connection.server
+    ends_ms = server.clock.monotonic_ms() + limits.ABANDONED_POP_MS_MAX
+    call.resolve_ms = _LOCKED_IN_DOUBT_MS
+    call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() < ends_ms
+    server.pops_in_flight += 1
+    try:
+        return await atomically(call, keys, body, watched)
+    finally:
+        server.pops_in_flight -= 1
