@@ -277,7 +277,9 @@ class Coordinator:
                 why = "no replica of this key could be reached"
                 reply(self.load.get_failed(self.peers.failure("unavailable", why, replicas)))
             else:
-                GetOperation(self, bucket, placement, key, r, left_ms).start(reply)
+                # A node that never takes this key's writes, such as one in another region, must not count towards r.
+                needed = r + (not placement.may_act_as_fallback)
+                GetOperation(self, bucket, placement, key, needed, left_ms).start(reply)
 
         self._forward(placement, request, timeout_ms, reply, remaining_ms, coordinate, True)
 
