@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.core.pages.missing import PagesMissing as PagesMissing  # noqa: PLC0414 - part of its interface
+from quorate.core.pages.missing import PagesMissing
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record_types import Cell
 

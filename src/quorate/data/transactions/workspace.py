@@ -25,7 +25,8 @@ from quorate.core.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
 from quorate.core.pages.layout import is_paged, joined, roots_of
 from quorate.core.pages.long_edits import built_in_steps
 from quorate.core.pages.long_writes import rehearsing
-from quorate.core.pages.page_set import PageSet, PagesMissing
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record import Actor, Cell, Context, Record
 from quorate.core.register_values import RegisterValue
