@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
-from quorate.cli.recovery.merged_buckets import LeftOut, check_deletes_are_known
+from quorate.cli.recovery import restore
+from quorate.cli.recovery.merged_buckets import LeftOut, Sources, check_deletes_are_known, check_no_bucket_returns
 from quorate.cli.recovery.partial_restore import PartialRestore
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import storage_key
+from quorate.core.record import Record, Sibling, encode_record
 from quorate.core.transaction_traces import ANY, WRITTEN
+from quorate.node.options import NodeOptions
 from quorate.server.backups.parts import Backup, Part
+from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
@@ -73,12 +80,65 @@ def test_keys_that_clients_displace_fail_a_restore_of_transactions() -> None:
 def test_a_merge_is_refused_if_the_cluster_may_have_forgotten_deletes(capfd: pytest.CaptureFixture[str]) -> None:
     backup, state = backup_and_state()
     grace_s = state["grace_ms"] / 1000
-    check_deletes_are_known(backup, state, True, grace_s - 1)
+    check_deletes_are_known(backup, [state], True, grace_s - 1, lambda: True)
     assert not capfd.readouterr().err
     freed = {**state, "freed": backup.newest.cluster().ring.version + 1}
     for found, now_s in ((state, grace_s + 1), (freed, 0)):
         with pytest.raises(CallerError, match="--accept-revived-keys"):
-            check_deletes_are_known(backup, found, True, now_s)
-    check_deletes_are_known(backup, state, False, grace_s + 1)
-    check_deletes_are_known(backup, {**state, "cluster_id": "another"}, True, grace_s + 1)
+            check_deletes_are_known(backup, [found], True, now_s, lambda: True)
+    check_deletes_are_known(backup, [state], False, grace_s + 1, lambda: True)
+    check_deletes_are_known(backup, [{**state, "cluster_id": "another"}], True, grace_s + 1, lambda: True)
     assert capfd.readouterr().err.count("may return") == 2
+
+
+def test_another_cluster_refuses_an_old_backup_once_it_has_collected_tombstones() -> None:
+    backup, _ = backup_and_state()
+    cluster = SmallCluster(options=NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000))
+
+    def check_merge(has_keys: bool) -> None:
+        state = cluster.call(lambda reply: cluster.nodes[1].begin_restore(b"", 0, reply)).document
+        check_deletes_are_known(backup, [{**state, "cluster_id": "another"}], True, 10**6, lambda: has_keys)
+
+    cluster.put(1, b"k", b"v")
+    cluster.world.run(60_000)
+    check_merge(has_keys=True)
+    cluster.delete(1, b"k", cluster.get(1, b"k").context)
+    cluster.world.run(120_000)
+    check_merge(has_keys=False)
+    with pytest.raises(CallerError, match="--accept-revived-keys"):
+        check_merge(has_keys=True)
+
+
+def test_a_merge_that_resumes_revives_no_deleted_bucket() -> None:
+    backup, state = backup_and_state(buckets={b"carts", b"kept"})
+    check_no_bucket_returns(backup, state, b"")
+    deleted = {**state, "live": {"": 0, b"carts".hex(): 7, b"later".hex(): 8}}
+    check_no_bucket_returns(backup, deleted, b"kept")
+    check_no_bucket_returns(backup, {**deleted, "cluster_id": "another"}, b"")
+    check_no_bucket_returns(backup, {**deleted, "read_only": [b"carts".hex()]}, b"")
+    for bucket in (b"", b"carts"):
+        with pytest.raises(CallerError, match=r"to bucket 'carts', .* --accept-revived-keys"):
+            check_no_bucket_returns(backup, deleted, bucket)
+    backup.buckets = {b"%d" % number for number in range(BUCKETS_LISTED_MAX)}
+    with pytest.raises(CallerError, match="'carts'"):
+        check_no_bucket_returns(backup, deleted, b"")
+
+
+@pytest.mark.parametrize("incomplete", [False, True])
+def test_a_record_that_is_too_large_fails_the_restore(
+    incomplete: bool, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(restore, "RECORD_BYTES_MAX", 100)
+    backup, _ = backup_and_state()
+    left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
+    whole = PartialRestore(backup, b"", b"", left_out, accepted=False)
+    job = restore._Job(backup, b"", b"", left_out, Sources(backup, []), whole, 3, False, incomplete)
+    records = [
+        (storage_key(1, b"b", key), encode_record(Record({1: 1}, [Sibling(1, 1, 1, value)])))
+        for key, value in ((b"large", bytes(100)), (b"small", b"v"))
+    ]
+    loader = restore._Loader(SimpleNamespace(records=lambda: records), job, 0)
+    assert [count for _, count, _ in loader._batches()] == [1]
+    assert "b:large" in capfd.readouterr().err
+    with nullcontext() if incomplete else pytest.raises(CallerError, match="--incomplete"):
+        loader.check_sizes("so they are missing")

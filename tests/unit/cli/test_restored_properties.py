@@ -10,8 +10,9 @@ import pytest
 
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.recovery.restored_properties import restore_properties
+from quorate.cli.recovery.restored_properties import restore_properties, set_after_swap
 from quorate.core.buckets import BucketSettings, BucketTable
+from quorate.core.errors import CallerError
 from tests.unit.cli.test_commands import ScriptedNode
 from tests.unit.cli.test_membership import bulk
 
@@ -82,6 +83,28 @@ def test_a_merge_drops_no_siblings_and_adds_no_lifetimes(cluster: Cluster, capfd
         restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: bucket != b"new")
     assert set(cluster.table.buckets) == {b"safe", b"new"}
     assert "quorate bucket set pay w=3 conflicts=lww" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("present", ["siblings", "none"])
+def test_a_replace_converts_no_keys_that_a_rollback_needs(cluster: Cluster, present: str) -> None:
+    cluster.table = before = BucketTable(defaults=BucketSettings(conflicts=present))
+    table = BucketTable(buckets={b"first": BucketSettings(durability="fsync"), b"pay": BucketSettings(conflicts="lww")})
+    with ClusterLink(cluster.address, None) as link:
+        with pytest.raises(CallerError, match="quorate bucket set pay conflicts=lww"):
+            restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: True, replaces=True)
+        assert cluster.table == before
+        restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: bucket != b"pay", replaces=True)
+    assert cluster.table.buckets == table.buckets
+
+
+def test_a_replace_shortens_lifetimes_only_after_the_swap(cluster: Cluster) -> None:
+    cluster.table = BucketTable(defaults=BucketSettings(conflicts="lww", ttl=60))
+    table = BucketTable(buckets={b"short": BucketSettings(ttl=5, conflicts="siblings"), b"long": BucketSettings(ttl=0)})
+    with ClusterLink(cluster.address, None) as link:
+        later = restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: True, replaces=True)
+    assert cluster.table.buckets == {b"short": BucketSettings(conflicts="siblings"), b"long": BucketSettings(ttl=0)}
+    set_after_swap(later, cluster.address, None)
+    assert cluster.table.buckets == table.buckets
 
 
 def test_a_bucket_under_another_name(cluster: Cluster) -> None:

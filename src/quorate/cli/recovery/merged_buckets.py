@@ -7,7 +7,7 @@ would bring its old keys back, or mix them with a newer load. A read-only bucket
 from __future__ import annotations
 
 import datetime
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import click
@@ -17,7 +17,9 @@ from quorate.core.errors import CallerError
 from quorate.core.merged_backups import Source
 from quorate.core.plain_text import printable
 from quorate.core.ring.metadata import ClusterMetadata
+from quorate.core.ring.partial_transactions import some_listed
 from quorate.server.backups.parts import Backup
+from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 NAMES_SHOWN_MAX: Final = 20
 
@@ -38,9 +40,13 @@ class LeftOut:
         name = target.hex()
         if name in self._read_only:
             return "it is read-only"
-        if self._live and source == target and self._live.get(name, self._live[""]) != self._table.entry(source).live:
+        if source == target and self.is_replaced(source):
             return "it was deleted or replaced after the backup"
         return ""
+
+    def is_replaced(self, bucket: bytes) -> bool:
+        """True if it was deleted or replaced after the backup. The empty name stands for buckets without an entry."""
+        return bool(self._live) and self._live.get(bucket.hex(), self._live[""]) != self._table.entry(bucket).live
 
     def skips(self, source: bytes, target: bytes) -> bool:
         """Call once for each record of bucket `source` that would go to `target`."""
@@ -60,10 +66,33 @@ class LeftOut:
             click.echo(f"{self.keys} keys were left out. {advice}", err=True)
 
 
-def check_deletes_are_known(backup: Backup, state: dict[str, Any], same_name: bool, now_s: float) -> None:
-    """Raises `CallerError` if the backup's own buckets may have forgotten later deletes. For others, it only warns:
-    they may have nothing to do with the backup."""
-    ring = backup.newest.cluster().ring
+def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
+    """Raises `CallerError` if a merge that resumes would load a bucket that was deleted or replaced after the backup.
+
+    Leaving it out would be wrong too: the interrupted restore may have begun after the delete.
+    """
+    backed_up = backup.newest.cluster()
+    left_out = LeftOut(backed_up, state, resumes=False)
+    names = {bucket} if bucket else backup.buckets
+    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more.
+        names = {*names, *backed_up.bucket_generations.buckets, *map(bytes.fromhex, state.get("live", ()))}
+    read_only = state.get("read_only", ())
+    if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
+        raise CallerError(
+            f"nothing was restored: deleted keys would return to {some_listed(found)}, deleted or replaced after the "
+            "backup. To resume a restore, add --accept-revived-keys. To skip such buckets, leave out --hold-writes"
+        )
+
+
+def check_deletes_are_known(
+    backup: Backup, states: Sequence[dict[str, Any]], same_name: bool, now_s: float, has_keys: Callable[[], bool]
+) -> None:
+    """Raises `CallerError` if the loaded buckets may have forgotten later deletes. `has_keys()`: one of them has any.
+
+    Buckets of another cluster, or with another name, can only have got the backup's keys from an earlier restore. If
+    they are empty, or their cluster has collected no tombstones since the backup, it only warns.
+    """
+    ring, state = backup.newest.cluster().ring, states[0]
     is_own = same_name and state.get("cluster_id") == ring.cluster_id
     began_s = datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
     if "grace_ms" in state and 1000 * (now_s - began_s) > state["grace_ms"]:
@@ -72,7 +101,7 @@ def check_deletes_are_known(backup: Backup, state: dict[str, Any], same_name: bo
         risk = f"the cluster has forgotten deleted buckets since backup {backup.id}, so their keys may return"
     else:
         return
-    if is_own:
+    if is_own or (any(one.get("collected_ms", 0) > 1000 * began_s for one in states) and has_keys()):
         raise CallerError(f"nothing was restored: {risk}. Use a later backup, or add --accept-revived-keys")
     click.echo(risk, err=True)
 

@@ -30,13 +30,20 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verify_with_progress
-from quorate.cli.recovery.merged_buckets import LeftOut, Sources, check_deletes_are_known
+from quorate.cli.recovery.merged_buckets import (
+    NAMES_SHOWN_MAX,
+    LeftOut,
+    Sources,
+    check_deletes_are_known,
+    check_no_bucket_returns,
+)
 from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_indexes import restore_indexes
-from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only
+from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only, set_after_swap
 from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.core.buckets import BucketSettings
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
@@ -48,6 +55,7 @@ from quorate.core.limits import (
 )
 from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import roots_in
+from quorate.core.plain_text import printable
 from quorate.core.tables.table import DESCRIPTION_KEY
 from quorate.core.transaction_traces import TRACES_LEVEL
 from quorate.server.backups.parts import Backup, chosen_backup
@@ -71,6 +79,8 @@ class _Job(NamedTuple):
     whole: PartialRestore
     level: int
     """The cluster's feature level."""
+    merge: bool
+    incomplete: bool
 
 
 @click.command(
@@ -124,7 +134,7 @@ def restore_command(
     source, target = _buckets(bucket, new_name, merge and replace)
     backup = chosen_backup(folder, backup_id)
     _check(backup, incomplete)
-    _restore(backup, source, target, merge, replace, **how)
+    _restore(backup, source, target, merge, replace, incomplete, **how)
 
 
 def _restore(
@@ -133,6 +143,7 @@ def _restore(
     target: bytes,
     merge: bool,
     replace: bool,
+    incomplete: bool,
     accept_partial_transactions: bool,
     accept_revived_keys: bool,
     hold_writes: bool | None,
@@ -154,13 +165,13 @@ def _restore(
         left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
         whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
         sources = Sources(backup, [] if empty and hold_writes else states)
-        job = _Job(backup, source, target, left_out, sources, whole, level)
+        job = _Job(backup, source, target, left_out, sources, whole, level, merge, incomplete)
         whole.check_backup()
         if merge and not (empty or accept_revived_keys):
-            check_deletes_are_known(backup, states[0], source == target, time.time())
+            _check_nothing_returns(job, states, begin, resumes=bool(hold_writes))
         if merge:
             whole.check_merge(begin, holds_writes=hold_writes is not False)
-        _properties(job, empty, begin, merge, node, password)
+        later = _properties(job, empty, begin, replace, node, password)
         held = _checked_kinds(job, empty, node, password) if merge else []
         if held and hold_writes is None:
             stack.enter_context(writes_held(members, password, held))
@@ -169,13 +180,19 @@ def _restore(
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
         loader = (_replace if replace else _load)(job, node, password)
     whole.check_result(loader.displaced)
+    set_after_swap(later, node, password)
     if not replace:
         renew_streams(loader.tables, node, password)
     left_out.report()
     if empty or replace or hold_writes:
         restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
-    document = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
-    show_document({**document, "seconds": round(time.monotonic() - began, 1)}, as_json, partial(_print, not source))
+    _report(job, loader, as_json, users=added, has_users=has_users, seconds=round(time.monotonic() - began, 1))
+
+
+def _report(job: _Job, loader: _Loader, as_json: bool, **more: object) -> None:
+    """Show what was restored, and then raise `CallerError` if that is not all."""
+    show_document({"id": job.backup.id, **loader.document(), **more}, as_json, partial(_print, not job.source))
+    loader.check_sizes("so they are missing")
 
 
 def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tuple[bytes, bytes]:
@@ -198,6 +215,18 @@ def _check_empty(empty: bool, target: bytes) -> None:
         )
 
 
+def _check_nothing_returns(job: _Job, states: list[Any], is_empty: Callable[[bytes], bool], resumes: bool) -> None:
+    """Raises `CallerError` if a merge into a target that holds data could revive deleted keys."""
+    backup, same_name = job.backup, job.source == job.target
+
+    def has_keys() -> bool:
+        return bool(job.target) or len(backup.buckets) >= BUCKETS_LISTED_MAX or not all(map(is_empty, backup.buckets))
+
+    check_deletes_are_known(backup, states, same_name, time.time(), has_keys)
+    if resumes and same_name:
+        check_no_bucket_returns(backup, states[0], job.source)
+
+
 def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tuple[list[str], bool]:
     """(the users that were added, whether the cluster has any)"""
     with Link(node, password) as link:
@@ -206,14 +235,16 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
 
 
 def _properties(
-    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], merge: bool, node: str, password: str | None
-) -> None:
+    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], replace: bool, node: str, password: str | None
+) -> dict[bytes, BucketSettings]:
+    """Returns those that must wait for the swap."""
+
     def keeps_keys(bucket: bytes) -> bool:
-        return merge and not empty and not is_empty(bucket)
+        return not empty and not is_empty(bucket)
 
     with ClusterLink(node, password) as link:
-        new = filter(is_empty, sorted(job.backup.buckets))
-        restore_properties(job.backup.newest.cluster().buckets, job.source, job.target, empty, link, new, keeps_keys)
+        table, new = job.backup.newest.cluster().buckets, filter(is_empty, sorted(job.backup.buckets))
+        return restore_properties(table, job.source, job.target, empty, link, new, keeps_keys, replace)
 
 
 def _checked_kinds(job: _Job, empty: bool, node: str, password: str | None) -> list[bytes]:
@@ -230,8 +261,7 @@ def _replace(job: _Job, node: str, password: str | None) -> _Loader:
     """Load a staged bucket generation, and swap it in if it is whole."""
     with replacing(job.target, node, password) as staged:
         loader = _load(job, node, password, staged)
-        if loader.too_large:
-            raise CallerError(f"{loader.too_large} records are too large to be restored, so nothing was replaced")
+        loader.check_sizes("so nothing was replaced")
         renew_streams(loader.tables, node, password, staged)
     return loader
 
@@ -244,15 +274,20 @@ def _load(job: _Job, node: str, password: str | None, staged: int = 0) -> _Loade
         try:
             asyncio.run(loader.run(node, password))
         except (Unavailable, KeyboardInterrupt):
-            advice = "To continue, run the same command with --merge --hold-writes"
-            if backup.traces:
-                advice = "To start again, run the same command with --replace"
-            progress = f"{loader.outcomes['restored']} keys were restored. {advice}"
+            progress = f"{loader.outcomes['restored']} keys were restored. {_how_to_continue(job)}"
             click.echo("nothing was replaced" if staged else progress, err=True)
             raise
-    if source and not (loader.count or job.left_out.keys):
+    if source and not (loader.count or loader.too_large or job.left_out.keys):
         raise NotFound(f"backup {backup.id} has no keys in bucket {source.decode(errors='replace')}")
     return loader
+
+
+def _how_to_continue(job: _Job) -> str:
+    if job.merge:  # With --hold-writes, it would also load the buckets that it has left out.
+        return "To continue, run the same command again"
+    if job.backup.traces:
+        return "To start again, run the same command with --replace"
+    return "To continue, run the same command with --merge --hold-writes --accept-revived-keys"
 
 
 def _check(backup: Backup, incomplete: bool) -> None:
@@ -324,6 +359,7 @@ class _Loader:
         self.displaced = 0
         """Keys with another value than the backup's, in buckets that must be whole."""
         self.too_large = 0
+        self._incomplete = job.incomplete
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
         self._target = job.target
@@ -339,6 +375,14 @@ class _Loader:
             "too_large": self.too_large,
             "left_out": self._left_out.keys,
         }
+
+    def check_sizes(self, consequence: str) -> None:
+        """Raises `CallerError` if records were too large, unless the operator accepts missing writes."""
+        if self.too_large and not self._incomplete:
+            raise CallerError(
+                f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or "
+                "add --incomplete to do without them"
+            )
 
     async def run(self, node: str, password: str | None) -> None:
         """Raises `Unavailable` if the cluster stays away."""
@@ -373,6 +417,8 @@ class _Loader:
                 self.tables.append(self._target or bucket)
             if len(body) > RECORD_BYTES_MAX:
                 self.too_large += 1
+                if self.too_large <= NAMES_SHOWN_MAX:
+                    click.echo(f"key {printable(name)} is too large to be restored: {len(body)} bytes", err=True)
             elif roots_in(body):
                 yield _with_pages(self._action(source), name, self.reader.pages(body), body), 1, whole
             else:

@@ -4,11 +4,15 @@ Buckets for which this cluster has set any properties keep them. So do the defau
 also apply to buckets that the backup does not have. The command reports what differs, and how to change it.
 A merge changes neither `conflicts` nor `ttl` of a bucket that has keys.
 
+Properties apply to all generations of a bucket. So `--replace` must not harm the present keys with them: clients use
+those until the swap, and after a failure or a rollback.
+
 What a bucket inherited from the defaults is set for the bucket itself if it would inherit something else here.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -36,12 +40,14 @@ def restore_properties(
     link: ClusterLink,
     new: Iterable[bytes] = (),
     keeps_keys: Callable[[bytes], bool] = lambda bucket: False,
-) -> None:
+    replaces: bool = False,
+) -> dict[bytes, BucketSettings]:
     """Set the properties in `table`; if `source` is not empty, only those of this bucket, for bucket `target`.
 
     `empty`: the cluster, or the bucket, holds no data. `new`: buckets of the backup that hold no data here; it is read
     only if the defaults differ. `keeps_keys(bucket)`: it has keys that stay. What the cluster is too small for is
-    reported, and left out.
+    reported, and left out. If the restore `replaces` the keys, it returns what `set_after_swap` must set, and raises
+    `CallerError` before any change if they would be converted.
     """
     defaults = link.question("KV.DEFAULTS")
     wanted = {DEFAULTS: table.defaults, **table.buckets}
@@ -54,14 +60,42 @@ def restore_properties(
     present = link.question("KV.BUCKETS")
     if not empty:
         present[""] = defaults
+    unset = {bucket: one for bucket, one in wanted.items() if bucket.decode(errors="replace") not in present}
+    in_use = {bucket: one for bucket, one in unset.items() if _affects_keys(one, defaults) and keeps_keys(bucket)}
+    later = _put_off(in_use, defaults) if replaces else {}
     for bucket, settings in wanted.items():
         name = bucket.decode(errors="replace")
         if name in present:
             _report_kept(name, present[name], settings)
-        elif _affects_keys(settings, defaults) and keeps_keys(bucket):
+        elif bucket in in_use and not replaces:
             _report_kept(name, defaults, settings)
         else:
-            _set(bucket, settings, not empty, link)
+            _set(bucket, replace(settings, ttl=None) if bucket in later else settings, not empty, link)
+    return later
+
+
+def _put_off(in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]) -> dict[bytes, BucketSettings]:
+    """The lifetimes that would end clients' writes earlier. Raises `CallerError` for a conversion that can lose data.
+
+    Only `lww` has nothing to lose: `siblings` loses values, and `none` the isolation of running transactions.
+    """
+    for bucket, settings in in_use.items():
+        if present["conflicts"] != "lww" and settings.conflicts not in (None, present["conflicts"]):
+            name = bucket.decode(errors="replace")
+            raise CallerError(
+                f"nothing was restored: bucket {printable(name)} has keys with conflicts={present['conflicts']}, and a "
+                "rollback could not undo their conversion. Convert them first, or set the present value to keep it: "
+                + printable(f"quorate bucket set {operands(name)} conflicts={settings.conflicts}")
+            )
+    ends_s = present["ttl"] or math.inf
+    return {bucket: BucketSettings(ttl=one.ttl) for bucket, one in in_use.items() if one.ttl and one.ttl < ends_s}
+
+
+def set_after_swap(later: Mapping[bytes, BucketSettings], node: str, password: str | None) -> None:
+    """Set what `restore_properties` has returned."""
+    for bucket, settings in later.items():
+        with ClusterLink(node, password) as link:
+            _set(bucket, settings, True, link)
 
 
 def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: str, password: str | None) -> None:

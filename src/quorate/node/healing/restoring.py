@@ -49,6 +49,7 @@ from quorate.core.record_types import NO_BALLOT
 from quorate.core.registers import decode_register, encode_register, trace_in
 from quorate.core.restored_keys import outcome_of
 from quorate.core.store import Admin, Failure, GetRequest, GetResult, RestoredRecord
+from quorate.core.tombstone_collection_stamps import time_of
 from quorate.node.fence import Fence
 from quorate.node.healing.block_writes import BlockWrites
 from quorate.node.load import Load
@@ -135,10 +136,12 @@ class Restoring:
         """For a merge, which leaves out buckets that are read-only, or were replaced after the backup."""
         metadata = self._view.metadata
         table = metadata.bucket_generations
+        stamps = self._storage.stamps.stamps
         return {
             "cluster_id": metadata.ring.cluster_id,
             "compares": True,  # Nodes before 0.4.0 do not know `KV.RESTORE MERGE`.
             "grace_ms": max(self._ports.options.grace_ms, self._ports.options.collect_quiet_ms),
+            "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
             "freed": table.freed or 0,
             "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
             "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
