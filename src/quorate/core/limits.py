@@ -94,7 +94,7 @@ TRANSACTION_BYTES_MAX: Final = COMMAND_BYTES_MAX
 ISOLATED_ATTEMPTS_MAX: Final = 100
 """How often a transaction or script begins before it gives up, because other clients keep changing its keys."""
 ISOLATED_MS_MAX: Final = 5_000
-"""After this time, it does not begin again either."""
+"""After this time, it does not begin again either. Nor does it wait for the outcome of its commit, unless it pops."""
 ISOLATED_TOGETHER_MAX: Final = 128
 """How many transactions and scripts that wait for the same keys run as one."""
 ISOLATED_TURN_MS: Final = 5
@@ -161,7 +161,7 @@ WATCHES_MAX: Final = 100_000
 PUT_BACK_MS_MAX: Final = 60_000
 """How long a client waits while the outcome of its pop is unknown. The node then continues alone."""
 ABANDONED_POP_MS_MAX: Final = 24 * 60 * 60 * 1000
-"""How long a node asks for the outcome of a pop or transaction, and tries to put back an undelivered element."""
+"""How long a node asks for the outcome of a pop, and tries to put back an undelivered element."""
 ABANDONED_POPS_MAX: Final = 10_000
 """With more pops in flight than this, a node gives up after `PUT_BACK_MS_MAX`."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB

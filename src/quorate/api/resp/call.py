@@ -30,6 +30,8 @@ class Call(Session):
         self.pending = connection.pending_reply()
         self.resp3 = connection.resp3
         self._login = connection.login
+        self.on_pop: Callable[[], None] | None = None
+        """In a transaction or script: called when one of its commands takes an element."""
 
     def hold(self, size: int) -> None:
         self.pending.hold(size)

@@ -159,7 +159,10 @@ def can_put_back(call: Call, keys: Sequence[Key]) -> bool:
 async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
     """Run a pop that does not block. None: there is nothing to take."""
     if not can_put_back(call, keys):
-        return await take(call)
+        taken = await take(call)
+        if taken is not None and call.on_pop is not None:
+            call.on_pop()
+        return taken
     result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop[R](call, keys, resume).start(take))
     if isinstance(result, Failure):
         raise Failed(result)
@@ -185,13 +188,18 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
 async def until_known(
     call: Call, keys: Iterable[Key], body: Callable[[Call], Operation[T]], watched: Mapping[Key, Context] | None = None
 ) -> T:
-    """`atomically`, for a transaction or script, which may pop. It asks for its outcome while its client waits."""
+    """`atomically`, for a transaction or script. One that pops asks for its outcome for as long as its client waits."""
     if call.workspace is not None:
         return await body(call)
     server = call.connection.server
-    ends_ms = server.clock.monotonic_ms() + limits.ABANDONED_POP_MS_MAX
-    call.resolve_ms = _LOCKED_IN_DOUBT_MS
-    call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() < ends_ms
+    began_ms, wait_ms = server.clock.monotonic_ms(), limits.ISOLATED_MS_MAX
+
+    def on_pop() -> None:
+        nonlocal wait_ms
+        wait_ms = limits.ABANDONED_POP_MS_MAX  # Only its reply can save the element.
+
+    call.resolve_ms, call.on_pop = _LOCKED_IN_DOUBT_MS, on_pop
+    call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
     server.pops_in_flight += 1
     try:
         return await atomically(call, keys, body, watched)

@@ -177,7 +177,7 @@ def test_entries_of_a_stream_return_to_their_group() -> None:
 
 POP_AND_COUNT = "redis.call('INCR', KEYS[2]) return redis.call('LPOP', KEYS[1])"
 TRANSACTIONS = {
-    "one key": [("MULTI",), ("LRANGE", KEY, 0, 0), ("LTRIM", KEY, 1, -1), ("EXEC",)],
+    "one key": [("MULTI",), ("LPOP", KEY), ("LLEN", KEY), ("EXEC",)],
     "two keys": [("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
     "watched": [("WATCH", KEY), ("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
     "script": [("EVAL", POP_AND_COUNT, 2, KEY, "b:count")],
@@ -186,7 +186,7 @@ TRANSACTIONS = {
 
 @pytest.mark.parametrize("name", TRANSACTIONS)
 @pytest.mark.parametrize("done", [False, True])
-def test_a_transaction_waits_for_its_outcome_and_runs_once(name: str, done: bool) -> None:
+def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, done: bool) -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")
@@ -198,6 +198,21 @@ def test_a_transaction_waits_for_its_outcome_and_runs_once(name: str, done: bool
     assert "'job'" in str(worker.reply())
     assert other.call("LRANGE", KEY, 0, -1) == [b"next"]
     assert other.call("GET", "b:count") == (None if name == "one key" else b"1")
+
+
+@pytest.mark.parametrize("done", [False, True])
+@pytest.mark.parametrize("outage_ms", [2_000, limits.ISOLATED_MS_MAX + 2_000])
+def test_other_transactions_wait_only_for_their_time_limit(done: bool, outage_ms: int) -> None:
+    cluster = TransactionCluster()
+    worker, outage = cluster.client(1), Outage(cluster, done)
+    worker.send(("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "b:one", "b:two"))
+    cluster.world.run(outage_ms)
+    outage.end()
+    if outage_ms < limits.ISOLATED_MS_MAX:
+        assert worker.reply() == 1
+    else:
+        assert str(worker.reply()).startswith("UNKNOWN")
+    assert worker.call("MGET", "b:one", "b:two") == [b"1" if done or outage_ms < limits.ISOLATED_MS_MAX else None] * 2
 
 
 def test_a_transaction_that_was_not_done_still_notices_a_change_of_its_watched_key() -> None:
