@@ -73,5 +73,8 @@ def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
 
 
 def is_same_version(one: Context, other: Context) -> bool:
-    """True if two reads of a key have found it unchanged."""
-    return one.clock == other.clock and (not one.clock or is_same_bucket_generation(one.key_hash, other.key_hash))
+    """True if two reads of a key have found it unchanged.
+
+    An absent key may have been written before its bucket was deleted.
+    """
+    return one.clock == other.clock and is_same_bucket_generation(one.key_hash, other.key_hash)

@@ -239,6 +239,18 @@ def test_watch_sees_a_delete_and_transactions_work_afterwards() -> None:
     assert client.multi([("INCR", "a:k"), ("INCR", "a:other")]) == [2, 1]
 
 
+def test_watch_of_an_absent_key_sees_a_write_that_was_deleted_with_its_bucket() -> None:
+    cluster = TransactionCluster()
+    client = cluster.client(2)
+    client.call("WATCH", "a:k", "b:k")
+    cluster.client(1).call("SET", "a:k", "1")
+    delete(cluster, b"a")
+    assert client.multi([("INCR", "b:k")]) is None
+    client.call("WATCH", "a:k", "b:k")
+    delete(cluster, b"c")
+    assert client.multi([("INCR", "a:k"), ("INCR", "b:k")]) == [1, 1]
+
+
 def test_sizes_count_live_keys_once_across_pages_and_with_a_node_away() -> None:
     cluster = MembershipCluster(4)
     expected = sorted((b"p%d" % index, 1 + index % 3) for index in range(15))
