@@ -3,6 +3,9 @@
 In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes from the
 source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
 both keys (`node.serving.claims`) keep two moves from both being acknowledged with the same value.
+
+Regions receive the two writes in any order. So a move in another region has the first one store the target before it
+removes anything. A move in the first region does not wait for the others: it must work while they are cut off.
 """
 
 from __future__ import annotations
@@ -16,7 +19,16 @@ from msgspec.structs import replace
 
 from quorate.core import seen
 from quorate.core.cells import COUNTER, assigned_again
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.core.changes import (
+    CLAIM_SOURCE,
+    CLAIM_TARGET,
+    RELEASE,
+    REMOVE_SEEN,
+    STORE_IN_FIRST_REGION,
+    WITHDRAW,
+    Change,
+)
+from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.core.pages.adoption import HAS_CHANGED, Adoption
 from quorate.core.record_types import Cells
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
@@ -26,13 +38,14 @@ from quorate.data.transactions.runner import atomically_across
 
 T = TypeVar("T")
 
+_ASK_AGAIN_MS: Final = 100
 _NO_TURN: Final = "the coordinator of a key did not answer, and nothing was moved"
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
-    """Run `body`, which writes the target and then calls `remove`."""
+    """Run `body`, which writes the target and then calls `remove` or `remove_large`."""
     if session.workspace or source == target or session.spans([source, target]) or not _is_level_2(session):
         return await atomically_across(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
@@ -76,9 +89,30 @@ def _is_level_2(session: Session) -> bool:
     return session.database.store.transactions() is not None
 
 
-async def remove(session: Session, source: Key, read: GetResult | Cells) -> None:
+async def remove(session: Session, source: Key, target: Key, read: GetResult | Cells) -> None:
     """Remove a whole value or some cells, as they were `read`. What was written or added since then stays."""
+    await _secure_copy(session, target)
+    await _remove(session, source, read)
+
+
+async def _secure_copy(session: Session, target: Key, patience_ms: int = 0) -> None:
+    """If the removal reached the first region before the copy, losing this region would lose the value.
+
+    Tries again for `patience_ms`. The pages that have arrived stay, so each attempt gets further.
+    """
     session.progress = _COPIED
+    transactions = session.database.store.transactions()
+    if transactions is None or not transactions.is_outside_first_region(target):
+        return
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + min(patience_ms, session.left_ms() or patience_ms)
+    while isinstance(answer := await _ask(session, target, Change(RELEASE, b"", STORE_IN_FIRST_REGION)), Failure):
+        if clock.monotonic_ms() + _ASK_AGAIN_MS >= ends_ms or not session.connected:
+            raise Failed(answer)
+        await session.pause(_ASK_AGAIN_MS)
+
+
+async def _remove(session: Session, source: Key, read: GetResult | Cells) -> None:
     if isinstance(read, GetResult) and read.collection is not None:
         read = read.collection.cells
     by_version = _is_level_2(session) and not session.is_register(source)
@@ -93,13 +127,18 @@ async def remove(session: Session, source: Key, read: GetResult | Cells) -> None
 
 
 async def remove_large(
-    session: Session, source: Key, read: GetResult, cells: Callable[[int, int], Operation[Cells]], step: int
+    session: Session,
+    source: Key,
+    target: Key,
+    read: GetResult,
+    cells: Callable[[int, int], Operation[Cells]],
+    step: int,
 ) -> None:
     """As `remove`, for a paged collection whose members `cells(begin, end)` gives.
 
     One write removes it if the key is still as it was `read`. Otherwise each write removes `step` members.
     """
-    session.progress = _COPIED
+    await _secure_copy(session, target, REQUEST_TIMEOUT_MAX_MS)
     try:
         await session.put(PutRequest(*source, changes=Adoption(seen=read.context.clock).changes()))
     except Failed as error:
@@ -107,7 +146,7 @@ async def remove_large(
             raise
         begin = 0
         while part := await cells(begin, begin + step):
-            await remove(session, source, part)
+            await _remove(session, source, part)
             await session.pause()
             begin += step
 

@@ -152,7 +152,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
         if done and session.workspace:
             await session.put(PutRequest(*source, changes=DELETE))
         elif done:
-            await moves.remove_large(session, source, found, partial(copied.cells, builder), copied.step())
+            await moves.remove_large(session, source, target, found, partial(copied.cells, builder), copied.step())
         return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
@@ -165,7 +165,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     if session.workspace:
         await session.put(PutRequest(*source, changes=DELETE))
     else:
-        await moves.remove(session, source, found)
+        await moves.remove(session, source, target, found)
     return True
 
 

@@ -69,7 +69,7 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
     if session.workspace:
         await remove(session, source, [member])
     else:
-        await moves.remove(session, source, found)
+        await moves.remove(session, source, target, found)
     return True
 
 

@@ -26,7 +26,16 @@ from msgspec.structs import replace
 
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, PATCH, RELEASE, REMOVE, keeps_lifetime
+from quorate.core.changes import (
+    CLAIM_SOURCE,
+    CLAIM_TARGET,
+    EXCHANGE,
+    PATCH,
+    RELEASE,
+    REMOVE,
+    STORE_IN_FIRST_REGION,
+    keeps_lifetime,
+)
 from quorate.core.errors import CallerError, StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS, ForwardPut
@@ -41,6 +50,7 @@ from quorate.core.sums import require_room_for_marks
 from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, takes_data
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import run
+from quorate.node.serving.first_region import FirstRegionTurn
 from quorate.node.serving.move_turns import MoveTurns
 from quorate.node.view import Placement
 
@@ -57,6 +67,7 @@ CLAIMS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
 _BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
+_NOT_STORED: Final = Failure("unavailable", "the first region has not stored the new key")
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
@@ -174,6 +185,9 @@ class Claims:
         if change.action == RELEASE:
             if is_held:
                 run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
+            elif change.value == STORE_IN_FIRST_REGION:
+                storing = FirstRegionTurn(self._coordinator, key).store(timeout_ms)
+                run(storing, lambda is_stored: reply(_YES if is_stored else _NOT_STORED))
             else:
                 reply(_NO)
             return True

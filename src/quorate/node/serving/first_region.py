@@ -46,6 +46,11 @@ def taken(turn: Turn, timeout_ms: int) -> Wait[None]:
     return Wait[None](lambda resume: turn.take(timeout_ms, partial(resume, None)))
 
 
+def distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
+    """The sides of the first region that a write from here does not wait for."""
+    return [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
+
+
 class FirstRegionTurn:
     """One turn on one key, with the read and the write that go with it."""
 
@@ -75,14 +80,19 @@ class FirstRegionTurn:
 
     async def end(self, timeout_ms: int) -> bool:
         """End the turn after a write. False: a later holder may not see the write."""
-        coordinator, turn = self._coordinator, self._turn
-        self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
-        while (is_stored := await self._store()) is None and self._left_ms() > ASK_AGAIN_MS:
-            await pause(coordinator.ports, ASK_AGAIN_MS)
-        if not (is_stored and turn.is_held and turn.meets_present_ring()):
+        turn = self._turn
+        if not (await self.store(timeout_ms) and turn.is_held and turn.meets_present_ring()):
             turn.release()
             return False
         return await Wait[bool](partial(turn.end, self._left_ms()))
+
+    async def store(self, timeout_ms: int) -> bool:
+        """True when the first region has what a majority of this one holds. That needs no turn."""
+        ports = self._coordinator.ports
+        self._ends_ms = ports.clock.monotonic_ms() + timeout_ms
+        while (is_stored := await self._store()) is None and self._left_ms() > ASK_AGAIN_MS:
+            await pause(ports, ASK_AGAIN_MS)
+        return bool(is_stored)
 
     def release(self) -> None:
         self._turn.release()
@@ -116,7 +126,7 @@ class FirstRegionTurn:
         coordinator, placement = self._coordinator, self._placement()
         view = coordinator.view
         version, bucket = view.version, view.bucket_of(self._key)
-        sides = [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
+        sides = distant_first_sides(placement)
         if not sides:
             return True
         body = await self._read(placement.replicas)
