@@ -125,6 +125,8 @@ class _Batch:
         self._locked = tuple(dict.fromkeys([*keys, *watched]))
         self._keys = list(self._locked)
         """Grows if a body uses other keys."""
+        self._was_shared = False
+        """Then `_keys` may have those of transactions that have moved to another batch."""
         self._listings: dict[Hashable, list[bytes]] = {}
         # The batch serves several users. The session of each body checks that user's rights.
         self._session = transactions[0].session.fork()
@@ -154,6 +156,7 @@ class _Batch:
         # A transaction that joined later could miss a write that its client has seen.
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
+        self._was_shared = len(self._transactions) > 1
         self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
         self._attempts = Attempts(self._session, self._began_ms, guesses=True)
         try:
@@ -322,7 +325,7 @@ class _Batch:
                     if self._session.has_written and not isinstance(outcome, Failure):
                         transaction.session.has_written = True
                     self._reply(transaction, outcome)
-            elif outcomes.kind in ("caller", "wrong type") and len(self._transactions) > 1:
+            elif outcomes.kind in ("caller", "wrong type") and self._was_shared:
                 # The batch was refused, for example for its size. Each transaction may still succeed alone.
                 for transaction in self._transactions:
                     self._start_again([transaction], alone=True)
@@ -354,7 +357,7 @@ class _Batch:
             doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
-                    _Batch([one for one, _ in waiting], self._keys, self._watched, self._alone).start()
+                    _Batch([one for one, _ in waiting], self._locked, self._watched, self._alone).start()
                 return
             failure = None if isinstance(result, PutResult) else unknown
             for effect in self._after_commit if failure is None else ():
@@ -372,7 +375,8 @@ class _Batch:
         transaction.reply(outcome)
 
     def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
-        batch = _Batch(transactions, self._keys, {}, alone)
+        """With the declared keys only: those that other bodies have used would count against the limits."""
+        batch = _Batch(transactions, self._locked, {}, alone)
         batch._began_ms = self._began_ms
         batch.start()
 

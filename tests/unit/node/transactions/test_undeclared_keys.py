@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.core import limits
 from quorate.core.messages import Read
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
@@ -41,3 +42,16 @@ def test_a_write_between_two_runs_does_not_half_show(level: int, kind: str) -> N
     assert not client.has_reply()
     assert client.reply() == 0
     assert client.call("GET", "b:sum") == (b"0" if kind == "writes" else None)
+
+
+@pytest.mark.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
+def test_keys_of_other_clients_do_not_count_against_a_script(monkeypatch: pytest.MonkeyPatch, turn_ms: int) -> None:
+    """Scripts that declare the same keys share a batch, and the keys that they use are too many for one."""
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 8)
+    monkeypatch.setattr(limits, "ISOLATED_TURN_MS", turn_ms)
+    script = "for number = 1, 6 do redis.call('INCR', ARGV[1] .. number) end return redis.call('INCR', KEYS[1])"
+    cluster = TransactionCluster()
+    clients = [cluster.client(1) for _ in range(4)]
+    for number, client in enumerate(clients):
+        client.send(("EVAL", script, 1, "b:x", f"b:{number}-"))
+    assert {client.reply() for client in clients} == {1, 2, 3, 4}
