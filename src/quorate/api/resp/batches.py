@@ -27,6 +27,7 @@ from quorate.api.resp.pops import until_known
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.core import limits
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import split_name
 from quorate.core.record import Context
 from quorate.core.steps import Divided, finished
 from quorate.core.store import Failure
@@ -198,7 +199,7 @@ def _start(
 def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
     """None: a name is invalid, so the command fails by itself."""
     try:
-        return [connection.key(name) for name in command.keys(arguments)] if command.first_key else []
+        return [split_name(name) for name in command.present_names(connection, arguments)] if command.first_key else []
     except CallerError:
         return None
 

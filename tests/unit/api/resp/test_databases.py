@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.unit.isolated_sessions import Clients
-from tests.unit.transaction_cluster import TransactionCluster
+from tests.unit.transaction_cluster import Client, TransactionCluster
 from tests.unit.user_examples import PASSWORD, user
 
 
@@ -83,6 +83,26 @@ def test_a_copy_to_another_database_needs_the_right_to_write_there_and_not_here(
     client.call("SELECT", 1)
     assert client.call("COPY", "stock:a", "stock:a", "DB", 0).startswith("NOPERM")
     assert client.call("COPY", "stock:a", "carts:a", "DB", 0) == 1
+
+
+def with_an_always_writable_bucket(bucket: bytes) -> Client:
+    cluster = TransactionCluster()
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(bucket, {"conflicts": "siblings"}, reply))
+    cluster.world.run(2_000)
+    return cluster.client(1)
+
+
+def test_a_copy_to_another_database_takes_part_in_a_transaction_by_the_bucket_there() -> None:
+    client = with_an_always_writable_bucket(b"loose")
+    assert client.multi([("INCR", "b:x"), ("COPY", "b:x", "loose:y", "DB", 1), ("INCR", "b:x")]) == [1, 1, 2]
+    assert client.call("EVAL", "return redis.call('COPY', KEYS[1], 'loose:z', 'DB', 1)", 1, "b:x") == 1
+    assert client.call("MGET", "redis-db-1:loose:y", "redis-db-1:loose:z") == [b"1", b"2"]
+
+
+def test_a_copy_to_an_always_writable_database_runs_after_the_transaction() -> None:
+    client = with_an_always_writable_bucket(b"redis-db-1")
+    assert client.multi([("INCR", "b:x"), ("INCR", "b:x"), ("COPY", "b:x", "b:y", "DB", 1)]) == [1, 2, 1]
+    assert client.call("GET", "redis-db-1:b:y") == b"2"
 
 
 def test_a_pipeline_waits_for_a_copy_to_another_database() -> None:
