@@ -192,8 +192,9 @@ class CellWrite:
             raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
         value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
         self._clear()
-        # An edited number is unlikely to be JSON.
-        self._write_string(value, "" if content_type == read.NUMBER_TYPE else content_type, blind=False)
+        if content_type == read.NUMBER_TYPE and value != old:
+            content_type = ""  # An edited number is unlikely to be JSON.
+        self._write_string(value, content_type, blind=False)
         return size
 
     def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:

@@ -188,7 +188,7 @@ async def append(session: Session, key: Key, suffix: bytes) -> int:
     """Returns the new length."""
     if session.coordinates_edits(key):
         return await _patch(session, key, -1, suffix)
-    return await edit(session, key, lambda value: value + suffix, creates=True)
+    return await edit(session, key, lambda value: value + suffix, creates=True, rewrites=True)
 
 
 async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int:
@@ -202,7 +202,7 @@ async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int
     def patched(value: bytes) -> bytes:
         return value[:offset].ljust(offset, b"\0") + part + value[end:] if part else value
 
-    return await edit(session, key, patched, creates=bool(part))
+    return await edit(session, key, patched, creates=bool(part), rewrites=bool(part))
 
 
 async def _patch(session: Session, key: Key, offset: int, part: bytes) -> int:
@@ -215,18 +215,21 @@ async def _patch(session: Session, key: Key, offset: int, part: bytes) -> int:
 
 
 @read_modify_write
-async def edit(session: Session, key: Key, change: Callable[[bytes], bytes], creates: bool) -> int:
+async def edit(
+    session: Session, key: Key, change: Callable[[bytes], bytes], creates: bool, rewrites: bool = False
+) -> int:
     """Replace the value with `change(value)`, and return the new length. `change` may be called several times.
 
-    Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent.
+    Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent. `rewrites`: also
+    write an unchanged value, as a patch does, which renews the bucket's `ttl`.
     """
     found = await session.get_before_write(key)
     old = _value(session, found)
     value = change(old or b"")
-    if creates if old is None else value != old:
+    if creates if old is None else rewrites or value != old:
         session.database.check_value(value)
         content_type = found.siblings[-1].content_type if found.siblings else ""
-        if content_type == NUMBER_TYPE:
+        if content_type == NUMBER_TYPE and value != old:
             content_type = ""  # An edited number is unlikely to be JSON.
         await session.put(string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), found.context))
     return len(value)
