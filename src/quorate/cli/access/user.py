@@ -82,8 +82,9 @@ def set_command(
     """Add the user NAME, or change the rights of one.
 
     A new user gets a password of 256 random bits, which is shown once, unless you give one: with --ask, --password-file
-    or in QUORATE_NEW_PASSWORD. --read and --write replace the buckets that the user had; --read '' removes them.
-    Changes apply immediately, also for open connections.
+    or in QUORATE_NEW_PASSWORD. --read replaces the buckets that the user may only read, and --write those that the user
+    may write. An option that you leave out changes nothing; --write '' removes its buckets. Changes apply immediately,
+    also for open connections.
     """
     change = UserChange(_buckets(read), _buckets(write), admin)
     with Link(node, password) as link:

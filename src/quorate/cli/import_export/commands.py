@@ -198,7 +198,8 @@ def export_command(
 ) -> None:
     """Write every key of BUCKET, with its value or siblings, to FILE or stdout as JSON Lines.
 
-    FILE appears when it is complete.
+    FILE appears when it is complete. An export is not a snapshot: if clients write while it runs, it can contain a part
+    of a transaction. `quorate backup` keeps transactions whole.
     """
     name, warnings = bucket_bytes(bucket), list[str]()
     warn = warnings.append if as_json else lambda text: click.echo(f"warning: {text}", err=True)
