@@ -30,8 +30,8 @@ from quorate.server.directory.data_directory import read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
 
-STOP_TIMEOUT_S = 10.0
-"""A node drains for two seconds and closes its store; after this long something is wrong with it, and it is killed."""
+STOP_TIMEOUT_S = 28.0
+"""A node drains for up to 24 s (`server.network.draining`), and closes its store. After this long it is killed."""
 LINE_BYTES_MAX = 1024 * 1024
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
 
