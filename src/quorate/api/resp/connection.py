@@ -54,6 +54,8 @@ if TYPE_CHECKING:
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
 _ERROR_MARK: Final = 45  # "-"
+_HALF_CLOSED_MS: Final = 500.0
+"""A client that has closed its side may still read. If a reply takes longer than this, it has probably timed out."""
 
 
 class Blocked(Protocol):
@@ -111,6 +113,7 @@ class RespConnection:
         self._transport: asyncio.Transport | None = None
         self._closing = False
         self._input_ended = False  # The client has closed its side, or this node has aborted the connection.
+        self._timed_out = False  # See `has_timed_out`.
         self._reading_paused = False  # No further command is parsed. The socket is paused too, unless a pop is blocked.
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
@@ -290,6 +293,12 @@ class RespConnection:
     def hung_up(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
         return self._transport is None or self._input_ended or peer_closed(self._transport)
+
+    def has_timed_out(self, duration_ms: float) -> bool:
+        """True if the client has closed its side during a slow command: one of `duration_ms`, or an earlier one."""
+        if duration_ms >= _HALF_CLOSED_MS and self.hung_up():
+            self._timed_out = True
+        return self._timed_out
 
     @property
     def backlogged(self) -> bool:
@@ -580,6 +589,8 @@ class RespConnection:
             self.read_clock()
         duration_ms = self._clock_ms - started_ms
         usage.total_ms += duration_ms
+        if duration_ms >= _HALF_CLOSED_MS:
+            self.has_timed_out(duration_ms)  # For the pops behind it.
         if len(body) > 0 and body[0] == _ERROR_MARK:
             usage.failed += 1
         log = self.server.command_log

@@ -26,8 +26,6 @@ IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken a
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 _LOCKED_IN_DOUBT_MS: Final = 500
 """How long a write in doubt keeps the other transactions of its keys waiting."""
-_HALF_CLOSED_MS: Final = 500
-"""A client that has closed its side may still read. If a reply takes longer than this, it has probably timed out."""
 
 log = logging.getLogger("quorate.server")
 
@@ -132,8 +130,8 @@ class _PlainPop(Generic[R]):
 
     def _has_left(self) -> bool:
         call = self._call
-        is_slow = call.database.clock.monotonic_ms() - self._began_ms >= _HALF_CLOSED_MS
-        return self._has_replied or not call.connected or (is_slow and call.connection.hung_up())
+        duration_ms = call.database.clock.monotonic_ms() - self._began_ms
+        return self._has_replied or not call.connected or call.connection.has_timed_out(duration_ms)
 
     def _on_result(self, result: R | Failure | None) -> None:
         if result is None or isinstance(result, Failure) or not self._has_left():
