@@ -98,11 +98,11 @@ class _Job(NamedTuple):
 @click.option(
     "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could be half-applied."
 )
-@click.option("--accept-revived-keys", is_flag=True, hidden=True, help="Merge even if deleted keys could return.")
+@click.option("--accept-revived-keys", is_flag=True, help="Merge even if deleted keys could return.")
 @click.option(
     "--hold-writes/--no-hold-writes",
     default=None,
-    help="Refuse clients' writes during a merge.  [default: only in conflicts=none buckets]",
+    help="Refuse clients' writes during a merge.  [default: only if conflicts is or was none]",
 )
 @click.option(
     "--users/--no-users", default=None, help="Add the backup's users.  [default: if the whole cluster is empty]"
@@ -124,7 +124,7 @@ def restore_command(
     into one first. Until the restore ends, the nodes refuse writes to the buckets that it loads.
 
     With --merge, clients can write to always-writable buckets, and later writes and deletes win: deleted keys stay
-    deleted, unless that was longer ago than `grace`. To see old values, load them under another name with --as. The
+    deleted, so a backup older than `grace` is refused. To see old values, load them under another name with --as. The
     cluster keeps its defaults, and the bucket properties that you have set. With --replace, clients use the present
     keys until the backup is loaded, and then see only the backup's. `quorate bucket rollback` undoes that.
 
