@@ -376,6 +376,8 @@ BACKUP_PAUSE_LEASE_MS: Final = 5_000
 RESTORE_BATCH_RECORDS_MAX: Final = BLOCK_RECORDS_MAX
 RESTORE_BATCH_BYTES_MAX: Final = MIB
 """Of the records that are restored by one command; one that is larger goes alone."""
+RESTORE_RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * KIB
+"""A larger record fits into no command. Only siblings from several sides of a partition can grow so large."""
 RESTORE_BATCHES_MAX: Final = 16
 """Those commands that a node works on at a time."""
 

@@ -128,7 +128,7 @@ def test_a_merge_that_resumes_revives_no_deleted_bucket() -> None:
 def test_a_record_that_is_too_large_fails_the_restore(
     incomplete: bool, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(restore, "RECORD_BYTES_MAX", 100)
+    monkeypatch.setattr(restore, "RESTORE_RECORD_BYTES_MAX", 100)
     backup, _ = backup_and_state()
     left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
     whole = PartialRestore(backup, b"", b"", left_out, accepted=False)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
+from quorate.cli.recovery.backup import verify_command
 from quorate.core.buckets import BucketTable
 from quorate.core.envelope import digest_of, pack
 from quorate.core.hints import Hint, hint_key, pack_hint
@@ -17,6 +20,7 @@ from quorate.core.keyspace import storage_key
 from quorate.core.ports import Space
 from quorate.core.record import Record, Sibling, encode_record
 from quorate.core.transaction_traces import ANY, Traces
+from quorate.server.backups import verification
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import read_records
@@ -106,6 +110,17 @@ def test_what_verifies_is_read_whole(
     reader = BackupReader(backup)
     assert dict(reader.records()) == records
     reader.close()
+
+
+@pytest.mark.parametrize(("limit", "code", "names"), [(100, 1, ["b:a"]), (1_000, 0, [])])
+def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, limit, code, names):
+    monkeypatch.setattr(verification, "RESTORE_RECORD_BYTES_MAX", limit)
+    for node in nodes:
+        store(node, A, body(1, bytes(200)))
+        store(node, B, body(1))
+        node.back_up(IDS[0])
+    result = CliRunner().invoke(verify_command, [str(nodes[0].folder), "--json"], standalone_mode=False)
+    assert (result.return_value, json.loads(result.stdout)["too_large"]) == (code, names)
 
 
 def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:

@@ -23,6 +23,7 @@ from quorate.cli.output.tables import progress_bar, show_document, show_table, s
 from quorate.cli.recovery.transaction_pause import transactions_paused
 from quorate.core.backups import ID_FORMAT, KEEP_MAX
 from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
+from quorate.core.plain_text import printable
 from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
 from quorate.core.ring.region_changes import buckets_elsewhere
 from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
@@ -268,9 +269,9 @@ def verify_command(folder: Path, backup_id: str | None, as_json: bool) -> int:
     """
     backup = chosen_backup(folder, backup_id)
     verify_with_progress(backup)
-    document = {**_document(backup), "records": backup.records}
+    document = {**_document(backup), "records": backup.records, "too_large": list(map(printable, backup.too_large))}
     show_document(document, as_json, _print_verified)
-    return _exit_code(document["complete"], document["covered"])
+    return ERROR if backup.too_large else _exit_code(document["complete"], document["covered"])
 
 
 def verify_with_progress(backup: Backup) -> None:
@@ -325,5 +326,7 @@ def _print_verified(document: dict[str, Any]) -> None:
     if document["complete"]:
         click.echo(f"backup {document['id']} is complete and intact: {len(document['nodes'])} nodes")
     _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
+    for name in document["too_large"]:
+        click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
     if document["problems"]:
         click.echo("`quorate backup DEST --full` makes one that shares no file with damaged ones.")

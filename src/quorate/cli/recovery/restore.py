@@ -48,10 +48,10 @@ from quorate.core.errors import CallerError, Unavailable
 from quorate.core.feature_level import FEATURE_LEVEL_MIN
 from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.core.limits import (
-    COMMAND_BYTES_MAX,
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCH_BYTES_MAX,
     RESTORE_BATCH_RECORDS_MAX,
+    RESTORE_RECORD_BYTES_MAX,
 )
 from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import roots_in
@@ -64,8 +64,6 @@ from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 CONCURRENCY: Final = 8
 """Batches on the way."""
-RECORD_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64 * 1024
-"""A larger one fits into no command."""
 
 
 class _Job(NamedTuple):
@@ -415,7 +413,7 @@ class _Loader:
             source, whole = kind = self._kind_of(bucket)
             if key == DESCRIPTION_KEY:
                 self.tables.append(self._target or bucket)
-            if len(body) > RECORD_BYTES_MAX:
+            if len(body) > RESTORE_RECORD_BYTES_MAX:
                 self.too_large += 1
                 if self.too_large <= NAMES_SHOWN_MAX:
                     click.echo(f"key {printable(name)} is too large to be restored: {len(body)} bytes", err=True)

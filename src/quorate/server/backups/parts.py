@@ -113,6 +113,8 @@ class Backup(msgspec.Struct):
     gaps: dict[str, list[Gap]] | None = None
     """Node → what cannot be read of its part. None until the records were read (`verification`)."""
     records: int = 0
+    too_large: list[bytes] = []
+    """The names of the first keys whose records no restore can load."""
     buckets: set[bytes] = set()
     traces: dict[bytes, int] = {}
     """Of the `conflicts=none` buckets that have any (`core.transaction_traces`)."""

@@ -15,6 +15,7 @@ import msgspec
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
+from quorate.core.limits import RESTORE_RECORD_BYTES_MAX
 from quorate.core.record import decode_record
 from quorate.core.registers import trace_in
 from quorate.core.transaction_traces import ANY
@@ -22,6 +23,7 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 
 BUCKETS_LISTED_MAX: Final = 1_000
+_KEYS_LISTED_MAX: Final = 20
 
 
 def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
@@ -46,12 +48,14 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
     trace_of = lru_cache(BUCKETS_LISTED_MAX)(_noted_trace(backup))
     with closing(BackupReader(backup)) as reader:
         for key, body in reader.records():
-            partition, bucket, _ = split_storage_key(key)
+            partition, bucket, name = split_storage_key(key)
             try:
                 decode_record(body)
             except msgspec.DecodeError as error:
                 raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
             backup.records += 1
+            if len(body) > RESTORE_RECORD_BYTES_MAX and len(backup.too_large) < _KEYS_LISTED_MAX:
+                backup.too_large.append(bucket + b":" + name)
             if len(backup.buckets) < BUCKETS_LISTED_MAX:
                 backup.buckets.add(bucket)
             trace = trace_in(body) | trace_of(bucket)
