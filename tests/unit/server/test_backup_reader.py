@@ -112,8 +112,9 @@ def test_what_verifies_is_read_whole(
     reader.close()
 
 
-@pytest.mark.parametrize(("limit", "code", "names"), [(100, 1, ["b:a"]), (1_000, 0, [])])
+@pytest.mark.parametrize(("limit", "code", "names"), [(100, 1, ["b:a"]), (1_000, 5, [])])
 def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, limit, code, names):
+    """One of three parts is missing, which alone gives exit code 5."""
     monkeypatch.setattr(verification, "RESTORE_RECORD_BYTES_MAX", limit)
     for node in nodes:
         store(node, A, body(1, bytes(200)))
