@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from quorate.core.causality.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.origins import Origin, next_change, origin_of, versions_in
+from quorate.core.causality.origins import Origin, SeenChanges, next_change, origin_of, versions_in
 from quorate.core.cells import has_names
 from quorate.core.generations import Generation, generation_of
 from quorate.core.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
@@ -19,8 +19,9 @@ class KeptLifetime(NamedTuple):
     expiry_ms: int = -1
     """As `own_expiry_ms` gives it."""
 
-    def changed(self, now_ms: int, expiry_ms: int) -> KeptLifetime:
-        return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms))
+    def changed(self, now_ms: int, expiry_ms: int, seen: SeenChanges) -> KeptLifetime:
+        changes = max(self.changes, seen(self.origin))
+        return self._replace(changes=next_change(self.origin, changes, now_ms, expiry_ms))
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
         """Of a new value that has this expiry."""

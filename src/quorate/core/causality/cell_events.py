@@ -21,6 +21,7 @@ from quorate.core.causality.dotted_version_vectors import (
     with_lifetime,
 )
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.origins import SeenChanges, none_seen
 from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
@@ -53,7 +54,7 @@ PILED_UP_MAX: Final = 128
 class Rules:
     """What a write has to know of its bucket and its cluster."""
 
-    __slots__ = ("apart_since_ms", "contact_changed_ms", "last_write_wins", "level", "linear", "ttl_ms")
+    __slots__ = ("apart_since_ms", "contact_changed_ms", "last_write_wins", "level", "linear", "seen_changes", "ttl_ms")
 
     def __init__(
         self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart_since_ms: int = 0
@@ -67,6 +68,7 @@ class Rules:
         """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
         self.contact_changed_ms = 0
         """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
+        self.seen_changes: SeenChanges = none_seen
 
     def in_touch_ms(self, now_ms: int) -> int | None:
         """For how long all replicas have been reachable. None: one may be cut off."""
@@ -84,6 +86,7 @@ class CellEvent:
     def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
         self._record = record
         self._rules = rules
+        self.seen_changes = rules.seen_changes
         self._level_2 = writes_level_2(record, rules.level)
         self.actor = actor
         self.counter = end_of_block(record.clock.get(actor, 0)) + 1
@@ -171,7 +174,7 @@ class CellEvent:
         """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
         and may have been prolonged."""
         kept = self.kept if self.merges else NOTHING_KEPT
-        kept = kept.changed(self.now_ms, self.expiry_ms) if self.sets_lifetime else kept
+        kept = kept.changed(self.now_ms, self.expiry_ms, self.seen_changes) if self.sets_lifetime else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
@@ -247,7 +250,7 @@ class CellEvent:
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_lifetime:
-            return with_lifetime(string, expiry_ms, self.now_ms, self._rules.level)
+            return with_lifetime(string, expiry_ms, self.now_ms, self._rules.level, self.seen_changes)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and self._level_2 and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
             return with_bucket_lifetime(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.

@@ -178,7 +178,7 @@ class CellWrite:
         if not self._siblings and not self._now():
             return NOTHING_KEPT
         kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
-        kept = kept.changed(event.now_ms, event.expiry_ms) if event.sets_lifetime else kept
+        kept = kept.changed(event.now_ms, event.expiry_ms, event.seen_changes) if event.sets_lifetime else kept
         return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1)
 
     def _patch(self, change: Change) -> int:

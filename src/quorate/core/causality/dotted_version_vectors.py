@@ -31,7 +31,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
-from quorate.core.causality.origins import next_change, with_latest_lifetimes
+from quorate.core.causality.origins import SeenChanges, next_change, none_seen, with_latest_lifetimes
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
 from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX
@@ -240,18 +240,26 @@ def is_derived(operation: int) -> bool:
     return operation >> _NAME_BITS == _NAME_PREFIX
 
 
-def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool, level: int) -> Record:
+def change_lifetime(
+    record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool, level: int, seen: SeenChanges = none_seen
+) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
     The same object if there is nothing to change.
     """
     siblings = [
-        with_lifetime(sibling, expiry_ms, now_ms, level)
-        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or own_expiry_ms(sibling.kind, sibling.expiry_ms))
+        with_lifetime(sibling, expiry_ms, now_ms, level, seen)
+        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling, seen))
         else sibling
         for sibling in record.siblings
     ]
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
+
+
+def _is_permanent(value: Sibling, seen: SeenChanges) -> bool:
+    """Has a command made it so, and is there no later change that it may yet get?"""
+    is_behind = bool(value.origin) and seen(value.origin) > value.kind // LIFETIME_CHANGED
+    return not (is_behind or own_expiry_ms(value.kind, value.expiry_ms))
 
 
 def own_expiry_ms(kind: int, expiry_ms: int) -> int:
@@ -275,11 +283,11 @@ def as_blind(kind: int) -> int:
     return (kind or LIFETIME_CHANGED) + BLIND
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int, level: int) -> Sibling:
+def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int, level: int, seen: SeenChanges = none_seen) -> Sibling:
     """The same event with an expiry that a command has set, which wins over the one that it had."""
     if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
-    changes = sibling.kind // LIFETIME_CHANGED
+    changes = max(sibling.kind // LIFETIME_CHANGED, seen(sibling.origin) if sibling.origin else 0)
     # Older nodes only count, so their changes would lose to shorter ones.
     after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
     return _with_expiry(sibling, max(changes, after) * LIFETIME_CHANGED + (sibling.kind & BLIND), expiry_ms)

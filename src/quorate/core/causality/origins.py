@@ -8,7 +8,8 @@ gives it the latest lifetime that either record has for its origin (`core.kept_l
 A value that was written after a lifetime had ended does not get it, just as a write survives a concurrent delete.
 
 Replicas converge, because a merge only raises a lifetime, in the order in which copies of a sibling are compared.
-If a third write has replaced the changed value before the two meet, the change is gone with it.
+If a third write has replaced the changed value before the two meet, the change is gone with it. It may have
+reached the edit on another replica, so the next change counts on from it (`SeenChanges`).
 
 Rejected: a cell for the lifetime of every string (each get would pay for it); changing lifetimes at the key's
 coordinator (it does not help across a partition).
@@ -16,7 +17,7 @@ coordinator (it does not help across a partition).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,6 +29,8 @@ from quorate.core.record_types import BLIND, BY_BUCKET, KIND_MAX, LIFETIME_CHANG
 
 Origin = tuple[int, ...]
 """The actor and the last counter of a put, or 0 and the HLC time at which a generation of cells began."""
+SeenChanges = Callable[[Origin], int]
+"""The highest count that a node has seen for an origin of one key, also in values that are replaced by now."""
 
 _CHANGES_MAX: Final = KIND_MAX // LIFETIME_CHANGED - 1
 _PER_MS: Final = 1_024
@@ -49,6 +52,10 @@ class Version(NamedTuple):
 
 def origin_of(value: Sibling) -> Origin:
     return value.origin or (value.actor, end_of_block(value.counter))
+
+
+def none_seen(origin: Origin) -> int:
+    return 0
 
 
 def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int = -1) -> int:

@@ -18,6 +18,7 @@ one node only, by a write that was never acknowledged.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
@@ -230,6 +231,7 @@ class CellOperation:
         rules = Rules(bucket.ttl_ms, self._coordinator.view.level)
         rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
         rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
+        rules.seen_changes = partial(self._coordinator.storage.records.recent.lifetimes.highest, self._key)
         return rules
 
     def _rehearses(self, found: Previous, rules: Rules) -> bool:
@@ -306,6 +308,8 @@ class CellOperation:
         coordinator, key = self._coordinator, self._key
         body = encode_record(record)
         coordinator.storage.records.decoded.remember(key, body, record)
+        for sibling in record.siblings:
+            coordinator.storage.records.recent.lifetimes.note(key, sibling)
         home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(

@@ -4,8 +4,9 @@ Three parts that exist already: a get, `change_lifetime` of the records' algebra
 version is made, what a client puts between the read and the write stands afterwards on every replica, whichever of the
 two arrives first.
 
-Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy. It
-holds a turn meanwhile (`core.turns`), so a move of the key copies the new lifetime, or is over.
+Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy, and
+hands an edited string to a replica (`node.storage.recent_lifetimes`). It holds a turn meanwhile (`core.turns`), so a
+move of the key copies the new lifetime, or is over.
 
 Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
 replica applies to what it holds, which a replica that lags applies to another value.
@@ -25,7 +26,7 @@ from quorate.core.changes import ADDED, ASSIGN, IF_KEY_PRESENT, Change
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 from quorate.core.turns import LIFETIME, TURNS_LEVEL
 from quorate.node.serving.get_operation import GetOperation
@@ -126,10 +127,22 @@ class LifetimeOperation:
             self._result = LifetimeResult(result.siblings, result.collection)
             self._change_cells()
             return
-        now_ms, level = coordinator.ports.clock.wall_ms(), coordinator.view.level
-        changed = change_lifetime(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0, level)
         if not self._cells_done:
             self._result = LifetimeResult(result.siblings, result.collection)
+        self._change_strings(get, bucket, placement, record)
+
+    def _change_strings(self, get: GetOperation, bucket: BucketView, placement: Placement, record: Record) -> None:
+        coordinator, request = self._coordinator, self._request
+        if not placement.stores and any(one.origin for one in record.siblings):
+            # Only replicas know the changes that an edited value may yet get.
+            replicas = tuple(one for one in placement.replicas if one in get.answers)
+            if replicas:
+                self._release()
+                LifetimeForward(coordinator, request, replicas, self._reply).start(self._left_ms())
+                return
+        now_ms, level = coordinator.ports.clock.wall_ms(), coordinator.view.level
+        seen = partial(coordinator.storage.records.recent.lifetimes.highest, get.key)
+        changed = change_lifetime(record, request.expiry_ms, now_ms, bucket.ttl_ms > 0, level, seen)
         if changed is record:
             self._reply(self._result)
             return

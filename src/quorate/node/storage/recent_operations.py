@@ -27,8 +27,9 @@ from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.limits import REGISTER_OPERATIONS_MAX
 from quorate.core.operations import AGE_ASSUMED, age_of, shows
 from quorate.core.ports import Clock
-from quorate.core.record import TOMBSTONE, Record, VersionVector
+from quorate.core.record import LIFETIME_CHANGED, TOMBSTONE, Record, VersionVector
 from quorate.core.store import FIRST_ATTEMPT, PutRequest
+from quorate.node.storage.recent_lifetimes import RecentLifetimes
 
 GENERATION_ENTRIES_MAX: Final = 32_768
 """Two generations take about 7 MB."""
@@ -52,9 +53,11 @@ class RecentOperations:
         "_older_gaps",
         "_older_ids",
         "_skew_ms",
+        "lifetimes",
     )
 
     def __init__(self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int) -> None:
+        self.lifetimes = RecentLifetimes()
         self._clock = clock
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
@@ -84,8 +87,11 @@ class RecentOperations:
     def note_siblings(self, key: bytes, record: Record) -> None:
         """This node stores `record`, which has skipped no write."""
         for sibling in record.siblings:
+            kind = sibling.kind
             if operation := sibling.operation:
-                self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
+                self.note(key, operation, sibling.value, kind == TOMBSTONE)
+            if kind >= 2 * LIFETIME_CHANGED:
+                self.lifetimes.note(key, sibling)
 
     def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
         """This node merges `theirs` into a record with the clock `known`."""
