@@ -142,6 +142,20 @@ def test_a_bucket_that_loses_nothing_is_named_if_it_has_the_other_half() -> None
     assert named(cluster.force()) == ["c"]
 
 
+def test_a_bucket_that_loses_all_replicas_is_named_if_former_ones_may_have_some_keys() -> None:
+    """They drop their copies one by one after a move, so the credit could remain without the debit."""
+    cluster = Cluster()
+    set_bucket(cluster, b"b", regions="us")
+    cluster.until_steady()
+    cluster.transfer()
+    set_bucket(cluster, b"b", regions="eu")
+    cluster.run_until(lambda: cluster.ring_now().transition is None, "it has moved", step_ms=1)
+    lose(cluster, EU)
+    assert named(cluster.force()) == ["b"]
+    assert isinstance(cluster.force(remedy=Remedy(("b",))), Admin)
+    assert cluster.balances("b:x", "b:y") == [None, None]
+
+
 def test_transactions_within_a_bucket_that_loses_nothing_are_no_obstacle() -> None:
     cluster = Cluster()
     set_bucket(cluster, b"b", regions="us")

@@ -3,7 +3,7 @@
 Each key is replicated on its own. So if a `conflicts=none` bucket loses acknowledged writes, it can lose some writes of
 a transaction and keep the others. The others have a trace (`core.transaction_traces`). These buckets are *affected*:
 
-- a bucket that loses writes, and has any trace;
+- a bucket that loses writes, and has any trace, even if all its replicas are given up: former ones may have copies;
 - a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
 
 Where the traces are unknown, every bucket counts as having both.
@@ -78,7 +78,9 @@ class LostDisks(NamedTuple):
         replaced: set[bytes] = set()
         for until in sorted({one for one in self.emptied.values() if one <= self.version}):
             lost = _lost_with(metadata, [member for member, one in self.emptied.items() if one >= until])
-            for name in _among(metadata, lost, lost, traces_by_name):
+            for name in _among(metadata, lost, traces_by_name):
+                if lost.get(_rules_of(metadata, name)) == "all":
+                    continue  # Its traces may be those of transactions since the loss.
                 entry = metadata.bucket_generations.entry(name)
                 if entry.live <= until:
                     found.add(name)
@@ -195,25 +197,24 @@ def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
     transition, table = begun.ring.transition, begun.read_table()
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)
-    lost = extents(before, transition.before, transition.stopped)
-    exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled]) if survey.unfilled else lost
-    return _among(before, lost, exposed, _traces_by_name(before, survey.traces))
+    exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled])
+    return _among(before, exposed, _traces_by_name(before, survey.traces))
 
 
-def _among(
-    metadata: ClusterMetadata, lost: Mapping[bytes, Extent], exposed: Collection[bytes], traces: Mapping[bytes, int]
-) -> list[bytes]:
+def _among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
     """Those of the buckets with `traces` that are affected if the buckets `exposed` may lack writes."""
     table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):
         return []
     found = []
     for name, trace in sorted(traces.items()):
-        rules = name if name in table.buckets else DEFAULTS
-        has_keys = table.properties(name).serialised and lost.get(rules) != "all"
-        if has_keys and (rules in exposed or trace & ACROSS_BUCKETS):
+        if table.properties(name).serialised and (_rules_of(metadata, name) in exposed or trace & ACROSS_BUCKETS):
             found.append(name)
     return found
+
+
+def _rules_of(metadata: ClusterMetadata, name: bytes) -> bytes:
+    return name if name in metadata.buckets.buckets else DEFAULTS
 
 
 def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[bytes, int]:
