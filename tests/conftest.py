@@ -32,6 +32,7 @@ from quorate.core.ring.ring import Member
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
 from tests.programs import need
+from tests.steady_clock import steady_time
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
 hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=None)
@@ -356,3 +357,10 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
     """A running, patient cluster of three nodes, for all tests of a module; leave it as you found it."""
     for make in clusters(tmp_path_factory.mktemp("shared")):
         yield make(patient=True)
+
+
+@pytest.fixture
+def steady_clock(request: pytest.FixtureRequest) -> Iterator[None]:
+    """A stall of the machine uses up no time limit of the clients."""
+    with steady_time(request.module):
+        yield

@@ -15,7 +15,7 @@ from tests.unit.client_fakes import CLUSTER_ID, FakeCluster
 from tests.unit.client_flavours import connected
 
 ANOTHER_ID = "d" * 32
-pytestmark = pytest.mark.parametrize("flavour", ["sync", "async"])
+pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark.usefixtures("steady_clock")]
 
 
 def verbs(cluster: FakeCluster) -> set[bytes]:

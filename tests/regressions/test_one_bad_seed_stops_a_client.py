@@ -22,7 +22,7 @@ from tests.conftest import Cluster
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
 from tests.unit.client_flavours import connected, unless_stalled
 
-pytestmark = pytest.mark.parametrize("flavour", ["sync", "async"])
+pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark.usefixtures("steady_clock")]
 
 FULL = b"-ERR max number of clients reached\r\n"
 UNKNOWN_COMMAND = b"-ERR unknown command 'KV.RING'\r\n"
