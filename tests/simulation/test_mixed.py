@@ -78,6 +78,11 @@ def test_a_rebuilt_region_is_lost_only_after_the_others_have_dropped_its_keys() 
     assert run(38_000_301, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_a_round_without_faults_begins_only_when_all_nodes_use_each_other() -> None:
+    assert run(40_000_468, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

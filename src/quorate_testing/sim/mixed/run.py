@@ -514,10 +514,14 @@ class MixedSimulation:
         cluster = self.cluster
         if cluster.ring.transition is not None or not cluster.whole() or cluster.filling():
             return False
-        nodes = [cluster.machines[number].node for number in cluster.awaited()]
-        # A node that still expects hints refuses reads, and leaves the outcome of writes unknown.
+        members = cluster.awaited()
+        nodes = [cluster.machines[number].node for number in members]
+        # A node that still expects hints refuses reads. One that cannot use a replica yet asks a fallback.
         return all(
-            node is not None and node.view.version == cluster.ring.version and not node.filling.lacks_writes()
+            node is not None
+            and node.view.version == cluster.ring.version
+            and not node.filling.lacks_writes()
+            and all(node.peers.usable(member) for member in members if member != node.peers.own_number)
             for node in nodes
         )
 
