@@ -36,6 +36,7 @@ RELEASES = [
     Release("ec8aa74", has_timeout_setting=False),
     Release("29def68e", has_timeout_setting=False),
     Release("a61d8466"),
+    Release("6d0ffc43"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
