@@ -86,6 +86,8 @@ class Session:
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _never
         """While this is true, a transaction continues beyond `resolve_ms`, without the locks of its keys."""
+        self.mark_suffices = False
+        """A commit of several keys needs no receipt: its mark shows the outcome for `ISOLATED_MS_MAX`."""
         self.claimed: tuple[Key, VersionVector] | None = None
         """The source of a move, and the writes that a read of it must include (`moves`)."""
         self._options = options

@@ -195,8 +195,9 @@ async def until_known(
     def on_pop() -> None:
         nonlocal wait_ms
         wait_ms = limits.ABANDONED_POP_MS_MAX  # Only its reply can save the element.
+        call.mark_suffices = False
 
-    call.resolve_ms, call.on_pop = _LOCKED_IN_DOUBT_MS, on_pop
+    call.resolve_ms, call.on_pop, call.mark_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
     call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
     server.pops_in_flight += 1
     try:

@@ -120,7 +120,8 @@ class Attempts:
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         """Commit a transaction that has used several keys. Needs `transactions`."""
-        result = await (self._commit_labelled if self._session.resolve_ms else self._commit)(writes, reads)
+        is_labelled = self._session.resolve_ms and not self._session.mark_suffices
+        result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:
             self._session.has_written = True
             for key in [*reads, *[(write.bucket, write.key) for write in writes]] if self._reserved else ():

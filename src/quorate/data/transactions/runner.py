@@ -182,6 +182,7 @@ class _Batch:
             workspace, outcomes, writes = ran
             written_ms = self._database.clock.monotonic_ms()
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
+            self._session.mark_suffices = all(one.session.mark_suffices for one in self._transactions)
             result = await commit(self._session, attempts, workspace, writes)
             if attempts.transactions is None and isinstance(result, PutResult) and len(self._keys) == 1:
                 reads = {} if result.before is None else {self._keys[0]: result.before}  # A refusal saves a read.

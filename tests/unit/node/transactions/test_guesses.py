@@ -12,6 +12,7 @@ from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.messages import Read, RegisterAccept, RegisterAsk
 from quorate.core.record_types import Context, Step
 from quorate.core.register_values import RegisterValue
+from quorate.core.registers import decode_register, senders_of
 from quorate.core.store import PutRequest
 from quorate.core.transactions import ABORTED, CHECK
 from tests.unit.fake_store import FakeClock
@@ -31,6 +32,20 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes(level: int, reads
     assert (sent[Read], sent[RegisterAsk], sent[RegisterAccept]) == (reads, 0, 3 * 2)
     cluster.world.run(2_000)
     assert not cluster.pending()
+
+
+@pytest.mark.parametrize("command", ["LLEN", "LPOP"])
+def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
+    cluster = TransactionCluster()
+    client = cluster.client(1)
+    client.call("RPUSH", "b:jobs", "job")
+    cluster.sent.clear()
+    client.multi([*TRANSFER, (command, "b:jobs")])
+    cluster.world.run(100)
+    records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, RegisterAccept)]
+    committed = [record for record in records if record.pending is not None and record.pending.marks]
+    receipts = [one for record in committed for sender in senders_of(record) for one in sender.receipts if one.attempt]
+    assert committed and bool(receipts) == (command == "LPOP")
 
 
 @pytest.mark.parametrize(
