@@ -99,6 +99,7 @@ class RespConnection:
         self.name, self.address = b"", ""
         self.pending: deque[PendingReply] = deque()  # Of commands whose replies have not left, oldest first.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking pops that have no reply yet, oldest first.
+        self.deferred: dict[PendingReply, Callable[[None], None]] = {}  # See `when_next`.
         self.key_order = KeyOrder()
         self.unordered = False  # The client does not want commands on the same key to wait for each other.
         self.in_flight = 0  # Requests that the commands which are running may have in flight.
@@ -148,6 +149,8 @@ class RespConnection:
         self.end_subscriptions()
         for pop in list(self.blocked.values()):
             pop.hand_over()
+        while self.deferred:
+            self.deferred.popitem()[1](None)
         self.server.forget(self)
 
     def data_received(self, data: bytes) -> None:
@@ -176,6 +179,8 @@ class RespConnection:
 
     def resume_writing(self) -> None:
         self._writing_paused_since_ms = None
+        if self.deferred:
+            self.flush_soon()
         self._go_on()
 
     # For the commands.
@@ -201,6 +206,16 @@ class RespConnection:
         self._barrier = (self.pending_reply(), action)
         self.runs_alone = True
         self.flush_soon()
+
+    def when_next(self, own: PendingReply, resume: Callable[[None], None]) -> None:
+        """Call `resume` when this reply would be written without delay, or the connection is lost."""
+        ticket = own.ticket
+        place = own if ticket is None or ticket.place is None else ticket.place
+        if self._transport is None or (self.pending[0] is place and not self.writing_paused):
+            resume(None)
+        else:
+            self.deferred[place] = resume
+            self.flush_soon()
 
     def present_name(self, name: bytes) -> bytes:
         """The one name of the key that this client calls `name`."""
@@ -405,6 +420,8 @@ class RespConnection:
             transport.write(joined)
         if counts:
             self.count_memory()
+        if self.deferred and pending and pending[0] in self.deferred and not self.writing_paused:
+            self.deferred.pop(pending[0])(None)
         if self._reading_paused:
             self._go_on()
 

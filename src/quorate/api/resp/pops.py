@@ -3,6 +3,9 @@
 The node asks for the outcome until it learns it (`data.transactions.doubts`). An element then goes to the client, or
 back into its key. It is put back only if its pop is known to be done, so it is never delivered twice.
 
+A pop begins only when the earlier replies of its pipeline have left. Otherwise its element would wait behind them, and
+be lost if the client left. Putting it back then would not do: an always-writable bucket cannot undo a pop.
+
 A transaction or script also waits for its outcome, but is never undone: other clients may have acted on its writes.
 """
 
@@ -10,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final, Generic, Protocol, TypeVar
 
 from quorate.api.resp.call import Call
@@ -20,7 +24,7 @@ from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
-from quorate.data.types import queues
+from quorate.data.types import queues, strings
 
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
@@ -154,13 +158,30 @@ def can_put_back(call: Call, keys: Sequence[Key]) -> bool:
     return call.workspace is None and call.spans(keys)
 
 
+async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
+    taken = await take(call)
+    if taken is not None and call.on_pop is not None:
+        call.on_pop()
+    return taken
+
+
+async def _until_next(call: Call) -> None:
+    """Wait until the command's reply is the next to leave."""
+    if call.workspace is not None or call.in_script:
+        return
+    connection, clock = call.connection, call.database.clock
+    began_ms = clock.monotonic_ms()
+    await steps.Wait[None](partial(connection.when_next, call.pending))
+    if not call.connected or connection.has_timed_out(clock.monotonic_ms() - began_ms):
+        raise Failed(LEFT)
+    call.renew_rights()
+
+
 async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
     """Run a pop that does not block. None: there is nothing to take."""
+    await _until_next(call)
     if not can_put_back(call, keys):
-        taken = await take(call)
-        if taken is not None and call.on_pop is not None:
-            call.on_pop()
-        return taken
+        return await _take_for_good(call, take)
     result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop[R](call, keys, resume).start(take))
     if isinstance(result, Failure):
         raise Failed(result)
@@ -181,6 +202,16 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
         return None
 
     return await taking(call, keys, take)
+
+
+async def take_value(call: Call, key: Key) -> bytes | None:
+    """GETDEL. It waits for its outcome, but is never undone: that could revive a value that a client has deleted."""
+
+    def take(session: Call) -> Operation[bytes | None]:
+        return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
+
+    await _until_next(call)
+    return await (until_known(call, [key], take) if can_put_back(call, [key]) else take(call))
 
 
 async def until_known(

@@ -87,6 +87,9 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
         connection.resp3 = resp3
         connection.login, connection.account = login, account
         connection.waited_ms = 0
-        _started(connection, ticket, connection.pending.pop())
+        own = connection.pending.pop()
+        if own in connection.deferred:
+            connection.deferred[place] = connection.deferred.pop(own)
+        _started(connection, ticket, own)
 
     ticket.start = start

@@ -175,6 +175,26 @@ def test_entries_of_a_stream_return_to_their_group() -> None:
     assert "'job'" in str(cluster.client(2).call(*read))
 
 
+@pytest.mark.parametrize("done", [False, True])
+def test_getdel_waits_for_its_outcome(done: bool) -> None:
+    cluster, worker, outage = begin(("GETDEL", KEY), done, f"SET {KEY} job")
+    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    assert not worker.has_reply()
+    outage.end()
+    assert worker.reply() == b"job" and worker.call("EXISTS", KEY) == 0
+
+
+def test_getdel_drains_a_busy_counter() -> None:
+    cluster = TransactionCluster()
+    for at_ms in range(600):
+        cluster.world.at(at_ms, lambda node=1 + at_ms % 3: cluster.client(node).send(("INCR", KEY)))
+    drain = cluster.client(2)
+    cluster.world.run(10)
+    drained = [int(drain.call("GETDEL", KEY)) for _ in range(10)]
+    cluster.world.run(1_000)
+    assert sum(drained) + int(drain.call("GET", KEY)) == 600
+
+
 POP_AND_COUNT = "redis.call('INCR', KEYS[2]) return redis.call('LPOP', KEYS[1])"
 TRANSACTIONS = {
     "one key": [("MULTI",), ("LPOP", KEY), ("LLEN", KEY), ("EXEC",)],

@@ -7,7 +7,7 @@ from typing import Any, Final
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.arguments import Convert, integer
-from quorate.api.resp import replies
+from quorate.api.resp import pops, replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import plain
@@ -109,7 +109,7 @@ async def getset(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def getdel(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await strings.exchange(call, call.key(arguments[1]), None), call.resp3)
+    return replies.optional(await pops.take_value(call, call.key(arguments[1])), call.resp3)
 
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
