@@ -330,6 +330,9 @@ class FakeStore:
 
     serves = True
 
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:
+        """Like a cluster with one region."""
+
     def transactions(self) -> None:
         """Like a node at feature level 1."""
 

@@ -43,11 +43,6 @@ CLAIM_TARGET: Final = 9
 """The same, to move a value into the key."""
 RELEASE: Final = 10
 """End the claim. Answered by 1 if it had lasted, else 0."""
-STORE_IN_FIRST_REGION: Final = -1
-"""As the value of a `RELEASE`: end no claim, and answer when the first region has stored the key.
-
-No move has this number, so a node of 0.3.0 does nothing and answers 0.
-"""
 ADOPT: Final = 11
 """After a `CLEAR`: give the key a tree that was built beforehand (`core.pages.adoption`). The name is its type, or
 empty if there is none. Only a lifetime may follow. From feature level 3."""

@@ -399,6 +399,17 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 """(bucket, key, body) of a record from a backup."""
 
 
+class MovedCopy(Protocol):
+    """The copy that a move writes, if other regions must have it before the source is removed."""
+
+    w: int
+    """How many of its replicas must acknowledge the copy. Fallbacks do not count. 0: it is a register."""
+
+    def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
+        """Have those regions store what was written. After a failure, another call continues. 0: the usual limit."""
+        ...
+
+
 class KeyStore(Protocol):
     """Reads and writes keys. Every node answers for every key."""
 
@@ -416,6 +427,10 @@ class KeyStore(Protocol):
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         """Add the missing pages to their set, from other nodes."""
+        ...
+
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
+        """Call before a move writes its target. None: no other region needs the copy. Failure: one is out of reach."""
         ...
 
     def transactions(self) -> Transactions | None:

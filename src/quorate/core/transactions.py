@@ -136,10 +136,6 @@ class Transactions(Protocol):
         """The cluster's feature level."""
         ...
 
-    def is_outside_first_region(self, key: KeyName) -> bool:
-        """True if a write from here is acknowledged before the key's first region has it. From feature level 3."""
-        ...
-
     def can_guess(self) -> bool:
         """True if a commit may be based on guesses (`node.transactions.guesses`)."""
         ...

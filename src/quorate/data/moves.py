@@ -4,27 +4,27 @@ In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the tar
 source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
 both keys (`node.serving.claims`) keep two moves from both being acknowledged with the same value.
 
-Regions receive the two writes in any order. So a move in another region has the first one store the target before it
-removes anything. A move in the first region does not wait for the others: it must work while they are cut off.
+Regions receive the two writes in any order. So other regions store the target before the move removes anything
+(`node.serving.moved_copies`), and a move is refused while one of them is out of reach.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from quorate.core import seen
+from quorate.core import seen, steps
 from quorate.core.cells import COUNTER, assigned_again
 from quorate.core.changes import (
     CLAIM_SOURCE,
     CLAIM_TARGET,
     RELEASE,
     REMOVE_SEEN,
-    STORE_IN_FIRST_REGION,
     WITHDRAW,
     Change,
 )
@@ -41,11 +41,12 @@ T = TypeVar("T")
 _ASK_AGAIN_MS: Final = 100
 _NO_TURN: Final = "the coordinator of a key did not answer, and nothing was moved"
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
+_IN_BOTH: Final = "the value was copied, and is still in the old key too"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
-    """Run `body`, which writes the target and then calls `remove` or `remove_large`."""
+    """Run `body`, which calls `begin`, writes the target and then calls `remove` or `remove_large`."""
     if session.workspace or source == target or session.spans([source, target]) or not _is_level_2(session):
         return await atomically_across(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
@@ -89,26 +90,35 @@ def _is_level_2(session: Session) -> bool:
     return session.database.store.transactions() is not None
 
 
-async def remove(session: Session, source: Key, target: Key, read: GetResult | Cells) -> None:
+def begin(session: Session, source: Key, target: Key) -> None:
+    """Raise `Failed` if a region that needs the copy is out of reach."""
+    copy = session.store.begin_move(source, target)
+    if isinstance(copy, Failure):
+        raise Failed(copy)
+    session.moved = None if copy is None else (target, copy)
+
+
+async def remove(session: Session, source: Key, read: GetResult | Cells) -> None:
     """Remove a whole value or some cells, as they were `read`. What was written or added since then stays."""
-    await _secure_copy(session, target)
+    await _secure_copy(session)
     await _remove(session, source, read)
 
 
-async def _secure_copy(session: Session, target: Key, patience_ms: int = 0) -> None:
-    """If the removal reached the first region before the copy, losing this region would lose the value.
+async def _secure_copy(session: Session, patience_ms: int = 0) -> None:
+    """If the removal reached a region before the copy, losing the other regions would lose the value.
 
     Tries again for `patience_ms`. The pages that have arrived stay, so each attempt gets further.
     """
     session.progress = _COPIED
-    transactions = session.database.store.transactions()
-    if transactions is None or not transactions.is_outside_first_region(target):
+    if session.moved is None:
         return
+    copy, session.moved = session.moved[1], None
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + min(patience_ms, session.left_ms() or patience_ms)
-    while isinstance(answer := await _ask(session, target, Change(RELEASE, b"", STORE_IN_FIRST_REGION)), Failure):
+    while (failure := await steps.Wait[Failure | None](partial(copy.store, session.left_ms()))) is not None:
         if clock.monotonic_ms() + _ASK_AGAIN_MS >= ends_ms or not session.connected:
-            raise Failed(answer)
+            session.progress = _IN_BOTH
+            raise Failed(failure)
         await session.pause(_ASK_AGAIN_MS)
 
 
@@ -129,7 +139,6 @@ async def _remove(session: Session, source: Key, read: GetResult | Cells) -> Non
 async def remove_large(
     session: Session,
     source: Key,
-    target: Key,
     read: GetResult,
     cells: Callable[[int, int], Operation[Cells]],
     step: int,
@@ -138,7 +147,7 @@ async def remove_large(
 
     One write removes it if the key is still as it was `read`. Otherwise each write removes `step` members.
     """
-    await _secure_copy(session, target, REQUEST_TIMEOUT_MAX_MS)
+    await _secure_copy(session, REQUEST_TIMEOUT_MAX_MS)
     try:
         await session.put(PutRequest(*source, changes=Adoption(seen=read.context.clock).changes()))
     except Failed as error:

@@ -35,6 +35,7 @@ from quorate.core.store import (
     KeyStore,
     LifetimeRequest,
     LifetimeResult,
+    MovedCopy,
     PutRequest,
     PutResult,
 )
@@ -90,6 +91,8 @@ class Session:
         """A commit of several keys needs no receipt: its mark shows the outcome for `ISOLATED_MS_MAX`."""
         self.claimed: tuple[Key, VersionVector] | None = None
         """The source of a move, and the writes that a read of it must include (`moves`)."""
+        self.moved: tuple[Key, MovedCopy] | None = None
+        """The target of a move, if other regions need its copy."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -185,6 +188,8 @@ class Session:
         options = self._options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
+        if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
+            request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure = await steps.Wait(partial(self.store.put, request))

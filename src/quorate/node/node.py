@@ -81,6 +81,7 @@ from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.get_operation import GetReply
 from quorate.node.serving.lifetime_forward import serve_forwarded
 from quorate.node.serving.live_listing import list_page
+from quorate.node.serving.moved_copies import MovedCopy, begin_move
 from quorate.node.serving.put_operation import PutReply
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.storage import Storage
@@ -269,6 +270,9 @@ class Node:
 
     def transactions(self) -> Committer | None:
         return self._committer if self.view.metadata.level > 1 else None
+
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
+        return begin_move(self.coordinator, source, target)
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]

@@ -265,6 +265,9 @@ class Workspace:
     def serves(self) -> bool:
         return self._store.serves
 
+    def begin_move(self, source: Key, target: Key) -> None:
+        """A transaction writes both keys together."""
+
     def transactions(self) -> None:
         """Transactions do not nest."""
 

@@ -145,6 +145,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     if source == target:
         return overwrite
     _require_type(session, found, target)
+    moves.begin(session, source, target)
     if builder := builder_to_copy(session, found):
         if copied is None:
             return None
@@ -152,7 +153,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
         if done and session.workspace:
             await session.put(PutRequest(*source, changes=DELETE))
         elif done:
-            await moves.remove_large(session, source, target, found, partial(copied.cells, builder), copied.step())
+            await moves.remove_large(session, source, found, partial(copied.cells, builder), copied.step())
         return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
@@ -165,7 +166,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     if session.workspace:
         await session.put(PutRequest(*source, changes=DELETE))
     else:
-        await moves.remove(session, source, target, found)
+        await moves.remove(session, source, found)
     return True
 
 

@@ -65,11 +65,12 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
     if not present or source == target:
         cells.check_type(await session.get_before_write(target), SET)  # A target of another type is still an error.
         return present
+    moves.begin(session, source, target)
     await add(session, target, [member])
     if session.workspace:
         await remove(session, source, [member])
     else:
-        await moves.remove(session, source, target, found)
+        await moves.remove(session, source, found)
     return True
 
 

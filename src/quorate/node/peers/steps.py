@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from quorate.core.admission.background import BackgroundAdmission
@@ -80,6 +81,50 @@ def answers(
 ) -> Wait[Answers]:
     """Ask all `members` the message that `question(id)` makes; what came in time."""
     return Wait(lambda resume: ask(peers, members, question, timeout_ms, resume))
+
+
+def answers_until(
+    ports: Ports,
+    peers: Peers,
+    members: Sequence[int],
+    question: Callable[[int], Message],
+    timeout_ms: float,
+    is_enough: Callable[[Answers], bool],
+    hedge_ms: float = 0,
+) -> Wait[Answers]:
+    """As `answers`, but it ends as soon as they are enough.
+
+    With `hedge_ms`, each member is asked only when the one before it has failed, or has been silent for that long.
+    """
+
+    def start(resume: Callable[[Answers], None]) -> None:
+        found: Answers = {}
+        unasked, awaited = list(members), list(members)
+        ends_ms, has_ended = ports.clock.monotonic_ms() + timeout_ms, False
+
+        def go_on() -> None:
+            nonlocal has_ended
+            if has_ended:
+                return
+            if not awaited or is_enough(found):
+                has_ended = True
+                resume(dict(found))
+            elif unasked:
+                member = unasked.pop(0)
+                ask(peers, [member], question, max(1, ends_ms - ports.clock.monotonic_ms()), partial(on_end, member))
+                if not hedge_ms:
+                    go_on()
+                elif unasked:
+                    ports.scheduler.call_later(hedge_ms, lambda: go_on() if member in awaited else None)
+
+        def on_end(member: int, answered: Answers) -> None:
+            awaited.remove(member)
+            found.update(answered)
+            go_on()
+
+        go_on()
+
+    return Wait(start)
 
 
 def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:

@@ -33,7 +33,6 @@ from quorate.core.changes import (
     PATCH,
     RELEASE,
     REMOVE,
-    STORE_IN_FIRST_REGION,
     keeps_lifetime,
 )
 from quorate.core.errors import CallerError, StorageError
@@ -65,6 +64,8 @@ KEPT_MS: Final = 60_000
 """How long a claim lasts if no request waits for it."""
 CLAIMS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
+_STORE_IN_FIRST_REGION: Final = -1
+"""Only nodes of 0.4.0 send this, as the value of a `RELEASE`: answer when the first region has stored the key."""
 
 _BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
 _NOT_STORED: Final = Failure("unavailable", "the first region has not stored the new key")
@@ -185,7 +186,7 @@ class Claims:
         if change.action == RELEASE:
             if is_held:
                 run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
-            elif change.value == STORE_IN_FIRST_REGION:
+            elif change.value == _STORE_IN_FIRST_REGION:
                 storing = FirstRegionTurn(self._coordinator, key).store(timeout_ms)
                 run(storing, lambda is_stored: reply(_YES if is_stored else _NOT_STORED))
             else:
@@ -214,7 +215,9 @@ class Claims:
             reply(refusal)
             return
         self._drop(key)  # An earlier attempt of the same move.
-        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, MoveTurns(coordinator, key, TURN_MS))
+        far_ms = int(coordinator.peers.patience_ms(coordinator.view.placement_of(key).keepers))  # For `moved_copies`.
+        turns = MoveTurns(coordinator, key, TURN_MS + far_ms)
+        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, turns)
         self._claims[key] = claim
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 

@@ -46,7 +46,7 @@ def taken(turn: Turn, timeout_ms: int) -> Wait[None]:
     return Wait[None](lambda resume: turn.take(timeout_ms, partial(resume, None)))
 
 
-def distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
+def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
     """The sides of the first region that a write from here does not wait for."""
     return [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
 
@@ -126,7 +126,7 @@ class FirstRegionTurn:
         coordinator, placement = self._coordinator, self._placement()
         view = coordinator.view
         version, bucket = view.version, view.bucket_of(self._key)
-        sides = distant_first_sides(placement)
+        sides = _distant_first_sides(placement)
         if not sides:
             return True
         body = await self._read(placement.replicas)

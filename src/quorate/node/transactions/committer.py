@@ -34,11 +34,9 @@ from quorate.core.transactions import (
     Watch,
     primary_of,
 )
-from quorate.core.turns import TURNS_LEVEL
 from quorate.node.peers.steps import pause, run, together
 from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.first_region import distant_first_sides
 from quorate.node.serving.live_buckets import is_refusal
 from quorate.node.serving.tree_builder import TreeBuilder
 from quorate.node.transactions.backup_pause import BackupPause
@@ -79,13 +77,6 @@ class Committer:
 
     def level(self) -> int:
         return self._coordinator.view.level
-
-    def is_outside_first_region(self, key: KeyName) -> bool:
-        coordinator = self._coordinator
-        bucket = coordinator.view.bucket(key[0])
-        if bucket.serialised or coordinator.view.level < TURNS_LEVEL:
-            return False
-        return bool(distant_first_sides(coordinator.place(bucket, *key)[1]))
 
     def can_guess(self) -> bool:
         return self._coordinator.view.level >= 3  # Older nodes give a verdict as if every version were decided.
