@@ -33,6 +33,7 @@ CAUGHT_BY = {
     "a-conversion-has-no-plan": 7,
     "a-register-has-two-quorums": 6,
     "registers-have-no-copies": 1,
+    "a-move-waits-only-for-the-first-region": 1,
     "a-range-shows-undecided-values": 1,
     "a-delete-needs-no-replica": 10,
     "an-old-repeat-is-applied-again": 7,

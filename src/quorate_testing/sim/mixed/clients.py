@@ -109,6 +109,19 @@ class Clients:
         else:
             exchange(request, _pipeline(subject, request))
 
+    def call(self, number: int, pipeline: Sequence[Words], then: Callable[[list[Any]], None]) -> None:
+        """Send commands that the model does not judge."""
+        connection, told = self._ports.connect(number), f"c0 n{number} {'; '.join(map(' '.join, pipeline))}"
+        self._begin(0, told)
+
+        def answered(replies: list[Any]) -> None:
+            line = f"{told} → {list(map(as_in_model, pipeline, replies))}"
+            self._trace.event(self._cluster.loop.now_us, 0, KIND_RESULT, line.encode(), lambda: line)
+            connection.hang_up()
+            then(replies)
+
+        connection.send(pipeline, answered)
+
     def flush(self, number: int, subjects: Sequence[Subject], then: Callable[[], None]) -> None:
         """FLUSHALL is a delete of each key and each twin."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")

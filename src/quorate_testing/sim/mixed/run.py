@@ -12,7 +12,8 @@ import itertools
 import math
 import traceback
 from collections.abc import Callable, Iterator
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.envelope import unpack
@@ -28,7 +29,9 @@ from quorate_testing.sim.layout import REGIONS, Layout
 from quorate_testing.sim.loop import VirtualLoop
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, NEED_LEVEL_2, TYPES, choose_features, count_pairs
+from quorate_testing.sim.mixed.last_moves import Move, draw_moves
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
+from quorate_testing.sim.mixed.redis_port import Words
 from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observer import Observer
@@ -52,6 +55,7 @@ REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
 JUDGED: Final = "keys judged by the model"
+LAST_MOVES: Final = "moves during the loss of a region"
 
 
 class MixedSimulation:
@@ -257,22 +261,66 @@ class MixedSimulation:
             and not self._lost_region
             and (act := self._act(f"l{number}", "lost region", 0.4))
         ):
-            self._lose_region(act.rng.choice(regions))
+            self._lose_region(act.rng.choice(regions), number)
 
-    def _lose_region(self, region: str) -> None:
+    def _lose_region(self, region: str, number: int) -> None:
         lost = [subject for subject in self._subjects if subject.bucket.regions == (region,)]
         self._settle(decided_too=True)
         # Backups, and copies that other regions held while this one was rebuilt, would bring back what is lost now.
         self._backups.clear()
         self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas keep their copies")
+        moves = self._begin_last_moves(region, number)
         self._lost_region = region
         self._operator.lose_region(region)
+        self._links.heal()
         self._settle()
+        self._judge_last_moves(moves)
         self._used("lost region")
         for subject in lost:
             subject.history.append(
                 Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
             )
+
+    def _begin_last_moves(self, region: str, number: int) -> dict[Move, list[Any]]:
+        """Start moves while frames from `region` get lost. Each list will hold the move's reply."""
+        act = self._act(f"m{number}", "rename", 1.0)
+        if act is None:
+            return {}
+        rng, cluster = act.rng, self.cluster
+        moves = draw_moves(rng, [*self._buckets, Bucket(TWINS, ("none",))], region, number)
+        created = [self._call(self._any_node(rng), [move.creation()]) for move in moves]
+        self._wait(lambda: all(created), "a request is never answered")
+        moves = [move for move, replies in zip(moves, created, strict=True) if replies[0] in ("OK", 1)]
+        self._wait_for_replicas(moves)
+        for (source, target), link in cluster.network.links.items():
+            if cluster.machines[source].own.region == region != cluster.machines[target].own.region:
+                link.loss = rng.choice((0.0, 0.3, 0.6))
+        started = {}
+        for move in moves:
+            started[move] = self._call(self._any_node(rng, rng.choice((region, None))), [move.command()])
+            self.loop.run_until(self.loop.now_us + rng.below(200_000))
+        return started
+
+    def _judge_last_moves(self, moves: dict[Move, list[Any]]) -> None:
+        rng = self._streams.stream("last moves")
+        self._wait(lambda: all(moves.values()), "a move is never answered")
+        self._wait_for_replicas(list(moves))
+        for move, (reply,) in moves.items():
+            found = self._call(self._any_node(rng), move.reads())
+            self._wait(partial(bool, found), "a read is never answered")
+            self._reached[LAST_MOVES] = self._reached.get(LAST_MOVES, 0) + 1
+            if problem := move.problem(reply, found):
+                self._violations.append(Violation("model", problem))
+
+    def _wait_for_replicas(self, moves: list[Move]) -> None:
+        names = [name for move in moves for name in move.names()]
+        self._wait(lambda: all(map(self._replicas_agree, names)), "replicas never become equal")
+
+    def _call(self, number: int, pipeline: list[Words]) -> list[Any]:
+        """Send commands that belong to no subject. The list will hold their replies."""
+        replies: list[Any] = []
+        self._clients.call(number, pipeline, replies.extend)
+        return replies
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""

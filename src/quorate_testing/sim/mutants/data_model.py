@@ -19,6 +19,7 @@ from quorate.node.ring import bucket_changes, conversion
 from quorate.node.serving import cell_operation, coordinator, repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
+from quorate.node.serving.moved_copies import MovedCopy
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
@@ -118,6 +119,17 @@ def a_register_has_two_quorums(patches: Patches) -> None:
 @_of_model("Only the deciding region stores a conflicts=none bucket.", "string", "none", "regions", "lost region")
 def registers_have_no_copies(patches: Patches) -> None:
     patches.replace(regions.RegionalLists, "copying", lambda self, n, bits: [])
+
+
+@_of_model(
+    "A move waits only for the first region before it removes its source.",
+    *("string", "lww", "rename", "regions", "lost region"),
+)
+def a_move_waits_only_for_the_first_region(patches: Patches) -> None:
+    def awaited(self: Any) -> Any:
+        return {region: homes for region, homes in genuine(self).items() if region == self._coordinator.view.regions[0]}
+
+    genuine = patches.replace(MovedCopy, "awaited", awaited)
 
 
 @_of_model(
