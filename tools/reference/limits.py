@@ -75,6 +75,8 @@ _REQUESTS: Final = (
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
     ("Script run", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
      f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),
+    ("Long script", f"{_time(limits.LONG_SCRIPT_MS_MAX)}, and the commands of a transaction",
+     f"A script that needs more time for its commands runs in steps, at most {limits.LONG_SCRIPTS_MAX} on a node."),
     ("Script memory", _size(limits.SCRIPT_MEMORY_BYTES_MAX),
      f"{_size(limits.SCRIPT_DATA_BYTES_MAX)} for its arguments, and for each reply."),
     ("Cached scripts", f"{limits.SCRIPTS_MAX:,}, and {_size(limits.SCRIPTS_BYTES_MAX)} together",

@@ -138,6 +138,10 @@ SCRIPT_TIME_MS_MAX: Final = 10
 SCRIPT_COMMANDS_MS_MAX: Final = 50
 """Processor time of all commands that a script calls: enough to delete about a thousand keys."""
 SCRIPT_INSTRUCTIONS_MAX: Final = 1_000_000
+LONG_SCRIPT_MS_MAX: Final = 5_000
+"""A script that needs more time for its commands runs again in steps, until the node has used this processor time."""
+LONG_SCRIPTS_MAX: Final = 4
+"""Such scripts that a node runs together. Each has a Lua state of its own."""
 SCRIPT_MEMORY_BYTES_MAX: Final = 32 * MIB
 """What a script may hold when it calls a command."""
 SCRIPT_DATA_BYTES_MAX: Final = 16 * MIB

@@ -226,14 +226,14 @@ def test_very_different_copies_are_merged_in_steps_while_both_change(pages_per_t
 
 
 @pytest.mark.sources
-def test_a_script_is_stopped_in_the_middle_of_a_long_read(pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_a_script_starts_a_long_read_again_in_steps(pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SADD", "b:s", *range(600))
     monkeypatch.setattr("quorate.core.pages.members._CHUNK_MEMBERS_MAX", 16)
     monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LuaSandbox.is_late", lambda self: True)
     counts = pages_per_turn(cluster)
-    assert isinstance(redis.call("EVAL", "return redis.call('smembers', KEYS[1])", 1, "b:s"), hiredis.ReplyError)
+    assert len(redis.call("EVAL", "return redis.call('smembers', KEYS[1])", 1, "b:s")) == 600
     cluster.world.run(50)
     assert 0 < max(counts) < 50
 

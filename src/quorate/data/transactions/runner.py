@@ -33,6 +33,8 @@ INTERLEAVED: Final = "other clients could write in between"
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
 """Older reads are repeated: their keys may well have changed, and their reservations need renewing."""
+_FREE_RUNS_MAX: Final = 12
+"""So many runs that only find more keys do not count as attempts."""
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -172,8 +174,12 @@ class _Batch:
         attempts, reads = self._attempts, dict[Key, GetResult]()
         if any(map(self._is_contended, self._keys)):
             attempts.take_ticket()
+        key_count, free_runs = len(self._keys), _FREE_RUNS_MAX
         while True:
-            attempts.begin()
+            if len(self._keys) > key_count and free_runs:
+                key_count, free_runs = len(self._keys), free_runs - 1
+            else:
+                attempts.begin()
             await self._read(reads)
             ran = await self._run_checked(reads)
             if ran is None:

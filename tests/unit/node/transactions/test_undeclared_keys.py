@@ -10,17 +10,19 @@ from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 _SUM = """
 local sum = tonumber(redis.call('GET', KEYS[1]))
-for number = 1, tonumber(ARGV[1]) do redis.call('GET', 'b:' .. number) end
+for number = 1, tonumber(ARGV[1]) do assert(redis.call('GET', 'b:' .. number)) end
 sum = sum + redis.call('GET', 'c:y')
 if ARGV[2] == 'writes' then redis.call('SET', 'b:sum', sum) end
 return sum
 """
+_NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
+"""Without a guess of its value, each of these keys ends a run of the script."""
 
 
 def test_each_key_is_read_once() -> None:
     cluster = TransactionCluster(level=2)  # Without guesses, each read is a message.
     client = cluster.client(1)
-    client.multi(TRANSFER)
+    client.multi([*TRANSFER, *_NUMBERS])
     cluster.world.run(2_000)
     cluster.sent.clear()
     assert client.call("EVAL", _SUM, 1, "b:x", 20, "writes") == 0
@@ -32,7 +34,7 @@ def test_each_key_is_read_once() -> None:
 def test_a_write_between_two_runs_does_not_half_show(level: int, kind: str) -> None:
     cluster = TransactionCluster(level=level)
     client, other = cluster.client(1), cluster.client(2)
-    other.multi(TRANSFER)
+    other.multi([*TRANSFER, *_NUMBERS])
     cluster.world.run(2_000)
     # Node 1 has to ask the other nodes for each key, which takes time.
     cluster.nodes[1].transactions().guess = lambda key: None

@@ -13,9 +13,10 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import integer_amount
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
-from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, flags_of
+from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, ScriptIsLong, flags_of
 from quorate.core.errors import CallerError
 from quorate.data.keys import require_no_conflicts
+from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.transactions.runner import INTERLEAVED
 
 if TYPE_CHECKING:
@@ -44,13 +45,37 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
             return _MISSING
         invocation = Invocation(names, others, call.resp3, call.database.random())
         only_reads = read_only or b"no-writes" in flags_of(source)
-
-        async def body(call: Call) -> bytes:
-            return scripts.run(digest, source, invocation, ScriptCalls(call.fork(), only_reads).reply_to)
-
-        return await until_known(call, keys, body)
+        return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run)
 
     return run
+
+
+class _Runs:
+    """The runs of one call of a script, and what each learns for the next."""
+
+    def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
+        self._script = (digest, source, invocation)
+        self._only_reads = only_reads
+        self._is_long = False
+        self._misses = 0
+
+    async def run(self, call: Call) -> bytes:
+        scripts, workspace = call.connection.server.scripts, call.workspace
+        assert workspace is not None, "a script is a transaction"
+        lookahead = Lookahead(workspace, self._misses)
+        try:
+            if not self._is_long:
+                commands = ScriptCalls(call.fork(), self._only_reads, lookahead)
+                try:
+                    with workspace.savepoint():
+                        return scripts.run(*self._script, commands)
+                except ScriptIsLong:
+                    if not commands.has_called:
+                        raise
+                self._is_long, lookahead = True, Lookahead(workspace, self._misses)
+            return await scripts.run_in_steps(*self._script, ScriptCalls(call.fork(), self._only_reads, lookahead))
+        finally:
+            self._misses += lookahead.has_missed
 
 
 def _load(connection: RespConnection, body: bytes) -> bytes:

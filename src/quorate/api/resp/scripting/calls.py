@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -15,6 +16,8 @@ from quorate.core.keyspace import split_name
 from quorate.core.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
+from quorate.data.session import Operation
+from quorate.data.transactions.lookahead import Lookahead
 
 _AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
@@ -24,28 +27,47 @@ _PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 class ScriptCalls:
     """The commands of one run of a script."""
 
-    def __init__(self, call: Call, read_only: bool) -> None:
+    def __init__(self, call: Call, read_only: bool, lookahead: Lookahead) -> None:
         self._call = call
-        call.script_is_late = call.connection.server.scripts.is_late
+        self._lookahead = lookahead
         self._read_only = read_only
         self._database = call.connection.database
         """A SELECT in the script lasts until the script ends."""
         self._published_bytes = 0
+        self.has_called = False
+
+    def limit_by(self, is_late: Callable[[], bool]) -> None:
+        self._call.script_is_late = is_late
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
         """The reply, which the sandbox converts to Lua values."""
-        self._call.resp3 = resp3
+        self._call.resp3, self.has_called = resp3, True
         connection = self._call.connection
         selected, connection.database = connection.database, self._database
         self._call.in_script = True
         try:
-            return self._run(arguments)
+            started = self._start(arguments)
+            return started if isinstance(started, bytes) else steps.immediately(started)
         except CallerError as error:
             return replies.caller_error(error)
         finally:
             connection.database, self._call.in_script = selected, False
 
-    def _run(self, arguments: list[bytes]) -> bytes:
+    async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
+        if self._database != self._call.connection.database:  # The connection's other commands must not see it.
+            return self.reply_to(arguments, resp3)
+        self._call.resp3 = resp3
+        try:
+            started = self._start(arguments)
+        except CallerError as error:
+            return replies.caller_error(error)
+        return started if isinstance(started, bytes) else await started
+
+    async def pause(self, delay_ms: float = 0) -> None:
+        await self._call.pause(delay_ms)
+
+    def _start(self, arguments: list[bytes]) -> bytes | Operation[bytes]:
+        """The reply, or the operation that produces it."""
         call = self._call
         assert call.workspace is not None, "a script is a transaction"
         name = arguments[0].upper()
@@ -71,9 +93,8 @@ class ScriptCalls:
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
         names = command.present_names(call.connection, arguments) if command.first_key else []
-        if call.workspace.lacks([split_name(one) for one in names]):
-            return _AGAIN
-        return steps.immediately(execute(call, command, arguments))
+        session = self._lookahead.session_for(call, [split_name(one) for one in names])
+        return _AGAIN if session is None else execute(session, command, arguments)
 
     def _publish(self, channel: bytes, message: bytes, sharded: bool) -> bytes:
         """The message is sent only if this run commits. The reply counts the present subscribers."""

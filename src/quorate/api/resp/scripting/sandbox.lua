@@ -8,20 +8,24 @@ local error, pcall, xpcall, type, tostring, tonumber, select = error, pcall, xpc
 local unpack, setmetatable, rawset, rawget, setfenv, loadstring = unpack, setmetatable, rawset, rawget, setfenv, loadstring
 local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, os.clock, collectgarbage
 local find, gmatch, gsub, sub, upper, format = string.find, string.gmatch, string.gsub, string.sub, string.upper, string.format
-local concat, maxn = table.concat, table.maxn
+local concat, maxn, create, resume, yield = table.concat, table.maxn, coroutine.create, coroutine.resume, coroutine.yield
 
 -- Instructions between two looks at the clock. With much data, one instruction can copy or compare megabytes.
 local INSTRUCTIONS_BETWEEN, INSTRUCTIONS_BETWEEN_LARGE, LARGE_KIB = 200, 20, 4096
 local CALLERS_SEARCHED = 20
 
 -- What Python gives to Lua takes memory, and if there is none, the whole process ends. So there must be enough before.
+local function check_memory()
+  if garbage("count") > HELD_KIB_MAX then
+    garbage("collect")
+    if garbage("count") > HELD_KIB_MAX then error("not enough memory", 0) end
+  end
+end
+
 local function calling(name)
   local called = from_python[name]
   return function(...)
-    if garbage("count") > HELD_KIB_MAX then
-      garbage("collect")
-      if garbage("count") > HELD_KIB_MAX then error("not enough memory", 0) end
-    end
+    check_memory()
     return called(...)
   end
 end
@@ -64,6 +68,18 @@ files.bounds(check_time)
 -- The library redis.
 
 local resp3 = false  -- The running script has called setresp(3).
+local thread  -- The coroutine of a script that runs in steps.
+local open_pcalls, yielding = 0, false
+
+-- Lua 5.1 cannot yield inside `pcall`. Nor can it in a metamethod, iterator or callback: that error ends the script.
+local function reply_to(arguments, count)
+  if not thread or open_pcalls > 0 then return call_store(arguments, count, resp3) end
+  check_memory()
+  yielding = true
+  local reply = yield(arguments)
+  yielding = false
+  return reply
+end
 
 local function call(...)
   local count = select("#", ...)
@@ -77,7 +93,7 @@ local function call(...)
       return { err = "ERR Lua redis lib command arguments must be strings or integers" }
     end
   end
-  local reply = call_store(arguments, count, resp3)
+  local reply = reply_to(arguments, count)
   check_time()
   return (replies.value_at(reply, 1))
 end
@@ -170,13 +186,24 @@ local function with_text_errors(done, ...)
   return false, rawget(..., "err")
 end
 
+local function closed(...)
+  open_pcalls = open_pcalls - 1
+  return ...
+end
+
+local function counted_pcall(...)
+  if select("#", ...) == 0 then error("bad argument #1 to 'pcall' (value expected)", 2) end
+  open_pcalls = open_pcalls + 1
+  return closed(pcall(...))
+end
+
 local globals = setmetatable({
   _VERSION = _VERSION, assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs,
-  pcall = function(...) return with_text_errors(pcall(...)) end,
+  pcall = function(...) return with_text_errors(counted_pcall(...)) end,
   rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring, type = type,
   unpack = unpack, getmetatable = getmetatable, setmetatable = setmetatable,
   xpcall = function(action, handler)  -- The hook is off in a handler of Lua's own xpcall, so that could run for ever.
-    local results = { pcall(action) }
+    local results = { counted_pcall(action) }
     if results[1] then return unpack(results, 1, maxn(results)) end
     return false, handler(results[2])
   end,
@@ -200,8 +227,9 @@ end
 local failed_line = 0
 
 local function note_line(problem)
-  for level = 2, CALLERS_SEARCHED do
-    local caller = getinfo(level, "Sl")
+  for level = 1, CALLERS_SEARCHED do
+    local caller
+    if thread then caller = getinfo(thread, level, "Sl") else caller = getinfo(level, "Sl") end
     if not caller then break end
     if caller.source == "@user_script" then
       failed_line = caller.currentline
@@ -211,28 +239,53 @@ local function note_line(problem)
   return problem
 end
 
--- Returns true and the reply, or false, the error and its line.
-local function run(script, keys, arguments, client_resp3, random_state)
+-- A function that runs the script, and returns the parts of its reply.
+local function prepared(script, keys, arguments, client_resp3, random_state)
   local world = setmetatable({ KEYS = keys, ARGV = arguments }, environment)
   rawset(world, "_G", read_only(world))
   setfenv(script, world)
   set_random_state(random_state)
-  resp3, failed_line = false, 0
-  ask_at, instructions_left = clock() + SECONDS_MAX, INSTRUCTIONS_MAX
-  between = INSTRUCTIONS_BETWEEN_LARGE
-  sethook(look, "", between)
-  local parts = {}
-  local done, problem = xpcall(function()
-    local value = script()
+  resp3, failed_line, open_pcalls, between = false, 0, 0, INSTRUCTIONS_BETWEEN_LARGE
+  return function()
+    local value, parts = script(), {}
     replies.encode(value, parts, client_resp3, resp3, 0)
-  end, note_line)
-  sethook()
-  if done then return true, concat(parts), 0 end
-  if type(problem) == "table" then  -- Not `tostring`: the script may have defined what that does.
-    problem = rawget(problem, "err")
-    return false, type(problem) == "string" and problem or "ERR unknown error", failed_line
+    return parts
   end
-  return false, "ERR " .. ((type(problem) == "string" or type(problem) == "number") and problem or type(problem)), failed_line
 end
 
-return compile, run
+-- True and the reply, or false, the error and its line.
+local function outcome(done, result)
+  if done then return true, concat(result), 0 end
+  if type(result) == "table" then  -- Not `tostring`: the script may have defined what that does.
+    result = rawget(result, "err")
+    return false, type(result) == "string" and result or "ERR unknown error", failed_line
+  end
+  return false, "ERR " .. ((type(result) == "string" or type(result) == "number") and result or type(result)), failed_line
+end
+
+local function run(...)
+  local whole = prepared(...)
+  ask_at, instructions_left = clock() + SECONDS_MAX, INSTRUCTIONS_MAX
+  sethook(look, "", between)
+  local done, result = xpcall(whole, note_line)
+  sethook()
+  return outcome(done, result)
+end
+
+-- Continues with the reply to the last command. Returns the outcome, or nil, the next command and its protocol.
+local function step(reply)
+  ask_at, instructions_left = clock() + SECONDS_MAX, math.huge
+  sethook(thread, look, "", between)
+  local done, result = resume(thread, reply)
+  if done and yielding then return nil, result, resp3 end
+  if not done then note_line() end
+  return outcome(done, yielding and TOO_LONG or result)
+end
+
+-- The state must not be used for another script afterwards.
+local function first_step(...)
+  thread = create(prepared(...))
+  return step()
+end
+
+return compile, run, first_step, step

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
 from quorate.core import limits
 from quorate.core.errors import CallerError
+from quorate.core.store import Failure
+from quorate.data.failures import Failed
 
 if TYPE_CHECKING:
     from quorate.api.resp.scripting.sandbox import LuaSandbox
@@ -24,6 +26,25 @@ CHANNEL: Final = b"\0script"
 """On which nodes pass scripts on. A client that publishes there loads a script."""
 _FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 _FIRST_LINE_BYTES_MAX: Final = 1024
+_BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts", [], 10)
+
+
+class ScriptIsLong(CallerError):
+    """A script has used up its time."""
+
+
+class Commands(Protocol):
+    """What one run of a script calls. `resp3`: the protocol of the reply."""
+
+    def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes: ...
+
+    async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
+        """Like `reply_to`, but a long command lets other requests run."""
+
+    async def pause(self, delay_ms: float = 0) -> None: ...
+
+    def limit_by(self, is_late: Callable[[], bool]) -> None:
+        """A long command in `reply_to` gives up when this is true."""
 
 
 class Invocation(NamedTuple):
@@ -67,6 +88,7 @@ class Scripts:
         self._functions: dict[bytes, Any] = {}
         """Those that are compiled in the present sandbox."""
         self._sandbox: LuaSandbox | None = None
+        self._long_runs = 0
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._bodies
@@ -93,10 +115,8 @@ class Scripts:
         self._bytes = 0
         self._sandbox = None
 
-    def run(
-        self, digest: bytes, body: bytes, invocation: Invocation, call: Callable[[list[bytes], bool], bytes]
-    ) -> bytes:
-        """The reply of a script whose commands go to `call`.
+    def run(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
+        """The reply of a script that runs without a pause.
 
         A script that fails keeps its earlier writes, as in Redis. One that exceeds a limit raises `CallerError`, so its
         transaction undoes them.
@@ -107,24 +127,27 @@ class Scripts:
         function = self._compiled(digest, body)
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
-        done, reply, line = sandbox.run(function, invocation, call)
-        if done:
-            return reply
-        code, _, message = reply.decode(errors="replace").partition(" ")
-        message = f"{message} script: {digest.decode()}, on @user_script{f':{line}' if line > 0 else ''}."
-        if reply in sandbox.STOPPED:
-            raise CallerError(message)
-        return replies.error(code, message)
+        commands.limit_by(sandbox.is_late)
+        return _reply(sandbox, digest, *sandbox.run(function, invocation, commands.reply_to))
 
-    def is_late(self) -> bool:
-        """True if the running script has used up its time."""
-        return self._sandbox is not None and self._sandbox.is_late()
+    async def run_in_steps(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
+        """The same for a script that has raised `ScriptIsLong`. Other requests run between its commands."""
+        waited_ms = 0
+        while self._long_runs >= limits.LONG_SCRIPTS_MAX:
+            if waited_ms >= limits.ISOLATED_MS_MAX:
+                raise Failed(_BUSY)
+            await commands.pause(_BUSY.retry_after_ms)
+            waited_ms += _BUSY.retry_after_ms
+        self._long_runs += 1
+        try:
+            sandbox = _new_sandbox()
+            return _reply(sandbox, digest, *await sandbox.run_in_steps(sandbox.compile(body), invocation, commands))
+        finally:
+            self._long_runs -= 1
 
     def _compiled(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
-            from quorate.api.resp.scripting.sandbox import LuaSandbox  # noqa: PLC0415 - most nodes run no scripts
-
-            self._sandbox = LuaSandbox()
+            self._sandbox = _new_sandbox()
             self._functions.clear()
         function = self._functions.get(digest)
         if function is None:
@@ -134,3 +157,19 @@ class Scripts:
     def _forget(self, digest: bytes) -> None:
         self._bytes -= len(self._bodies.pop(digest))
         self._functions.pop(digest, None)
+
+
+def _new_sandbox() -> LuaSandbox:
+    from quorate.api.resp.scripting.sandbox import LuaSandbox  # noqa: PLC0415 - most nodes run no scripts
+
+    return LuaSandbox()
+
+
+def _reply(sandbox: LuaSandbox, digest: bytes, done: bool, reply: bytes, line: int) -> bytes:
+    if done:
+        return reply
+    code, _, message = reply.decode(errors="replace").partition(" ")
+    message = f"{message} script: {digest.decode()}, on @user_script{f':{line}' if line > 0 else ''}."
+    if reply in sandbox.STOPPED:
+        raise (ScriptIsLong if reply == sandbox.LATE else CallerError)(message)
+    return replies.error(code, message)

@@ -1,0 +1,69 @@
+"""Lets a run that lacks keys go on with guesses, so that it finds the other keys that it needs.
+
+Such a run never counts: the runner reads the missing keys, and starts again. If each run ended at its first missing
+key, a script with a thousand undeclared keys would need a thousand runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from quorate.core import limits
+from quorate.core.store import GetResult, got
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.transactions.workspace import Workspace
+
+S = TypeVar("S", bound=Session)
+
+_GROWTH: Final = 16
+_ABSENT: Final = got(None, 0, 0)
+
+
+class Lookahead:
+    """For one run in `workspace`. `misses`: how many earlier runs have lacked keys.
+
+    The first miss ends its run, because it is usually the only one. Later, a key without a local copy counts as absent.
+    That may lead the run astray, so the number of such keys starts small, and grows with each miss.
+    """
+
+    def __init__(self, workspace: Workspace, misses: int) -> None:
+        self._workspace = workspace
+        self._blind_guesses_left = _GROWTH**misses if misses else 0
+        self._guesses: dict[Key, GetResult] = {}
+        self._scratch: Workspace | None = None
+        self.has_missed = False
+
+    def session_for(self, session: S, keys: Sequence[Key]) -> S | None:
+        """The session for a command on these keys. None: the command must fail, and the next run gets further."""
+        workspace = self._workspace
+        missing = [key for key in keys if key not in workspace.reads]
+        if not missing:
+            return session
+        if self.has_missed and not self._may_request(session, missing):
+            return None
+        self.has_missed = True
+        workspace.lacks(missing)
+        if self._blind_guesses_left <= 0 or len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
+            return None
+        database = session.database
+        for key in keys:
+            if key not in self._guesses:
+                self._guesses[key] = workspace.reads.get(key) or self._guess(session, key)
+        if self._scratch is None:
+            database.workspaces += 1
+            self._scratch = Workspace(database.store, self._guesses, {}, workspace.wall_ms(), database.workspaces)
+        return session.fork(self._scratch)
+
+    def _may_request(self, session: Session, keys: Sequence[Key]) -> bool:
+        """False if the runner would refuse these keys. A wrong guess must not fail the transaction."""
+        workspace = self._workspace
+        count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
+        return count <= limits.ISOLATED_KEYS_MAX and all(map(session.is_register, keys))
+
+    def _guess(self, session: Session, key: Key) -> GetResult:
+        transactions = session.database.store.transactions()
+        found = transactions.guess(key) if transactions is not None and transactions.can_guess() else None
+        self._blind_guesses_left -= found is None
+        return found or _ABSENT

@@ -1,0 +1,145 @@
+"""Scripts with thousands of commands and undeclared keys, such as BullMQ's when many delayed jobs are due."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+import pytest
+
+from quorate.api.resp.scripting import sandbox
+from quorate.api.resp.scripting.scripts import Scripts
+from quorate.core import limits
+from tests.unit.isolated_sessions import Client, Clients
+
+PROMOTE = """
+local jobs = redis.call('ZRANGE', KEYS[1], 0, 999)
+if #jobs > 0 then redis.call('ZREM', KEYS[1], unpack(jobs)) end
+for _, job in ipairs(jobs) do
+  if redis.call('HGET', 'job:' .. job, 'priority') == '0' then redis.call('LPUSH', KEYS[2], job) end
+  redis.call('HINCRBY', 'job:' .. job, 'promoted', 1)
+end
+redis.call('PUBLISH', 'news', #jobs)
+return #jobs
+"""
+COUNT = "for _ = 1, 300 do redis.call('INCR', KEYS[1]) end "
+
+
+@pytest.fixture(autouse=True)
+def slow_processor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each look at the clock takes 0.2 ms, however busy the machine is."""
+    looks = count()
+    monkeypatch.setattr(sandbox, "thread_time", lambda: next(looks) * 0.000_2)
+    monkeypatch.setattr(sandbox.LuaSandbox, "_load", _load_with_fast_clock)
+
+
+def _load_with_fast_clock(self: Any, name: str, load: Any = sandbox.LuaSandbox._load) -> Any:
+    """Lua asks Python for the time only when its own clock has advanced."""
+    self._runtime.execute(b"local now = 0 os.clock = function() now = now + 1 return now end")
+    return load(self, name)
+
+
+def answer(client: Client, *command: Any) -> Any:
+    client.send(command)
+    return next(found for _ in range(300) for found in client.replies())
+
+
+def delay(client: Client, jobs: int) -> None:
+    client.together(*[("HSET", f"job:{job}", "priority", 0) for job in range(jobs)])
+    client.replies(2_000)
+    assert answer(client, "ZADD", "delayed", *[job for job in range(jobs) for _ in "12"]) == jobs
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_many_due_jobs_are_promoted_once(nodes: int) -> None:
+    clients = Clients(nodes)
+    workers, subscriber = [clients.client(1), clients.client(2)], clients.client(3)
+    subscriber.call("SUBSCRIBE", "news")
+    delay(workers[0], 150)
+    for worker in workers:
+        worker.send(("EVAL", PROMOTE, 2, "delayed", "waiting"))
+    assert sorted(found for worker in workers for found in worker.replies(5_000)) == [0, 150]
+    assert sorted(int(message) for _, _, message in subscriber.replies()) == [0, 150]
+    assert answer(workers[0], "LRANGE", "waiting", 0, -1) == [b"%d" % job for job in reversed(range(150))]
+    assert [answer(workers[1], "HGET", f"job:{job}", "promoted") for job in (0, 75, 149)] == [b"1"] * 3
+
+
+@pytest.mark.parametrize("nodes", [1, 5])
+def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
+    clients = Clients(nodes)
+    client, database = clients.client(), clients.servers[1].database
+    assert answer(client, "EVAL", "for n = 1, 200 do redis.call('SET', 'k' .. n, n) end return 1", 0) == 1
+    assert database.workspaces < 15
+    assert answer(client, "MGET", "k1", "k200") == [b"1", b"200"]
+
+
+@pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
+def test_a_wrong_guess_does_not_fail_a_script(astray: str) -> None:
+    clients = Clients(level=2)  # Without guesses from the node's own copies, missing keys count as absent.
+    client = clients.client()
+    answer(client, "KV.BUCKET", "plain", "conflicts=lww")
+    client.call("SET", "b", 1)
+    script = f"redis.call('GET', 'a') if not redis.call('GET', 'b') then {astray} end return 1"
+    assert answer(client, "EVAL", script, 0) == 1
+    assert clients.servers[1].database.workspaces < 10
+    real = "for _, name in ipairs(ARGV) do redis.call('GET', name) end"
+    assert "conflicts=none" in answer(client, "EVAL", real, 0, "a", "b", "plain:k")
+
+
+def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients, seen = Clients(), []
+    long, other = clients.client(), clients.client()
+    run = Scripts.run
+
+    def noting(self: Scripts, *arguments: Any) -> bytes:
+        seen.append(self._long_runs)
+        return run(self, *arguments)
+
+    monkeypatch.setattr(Scripts, "run", noting)
+    script = "redis.setresp(3) " + COUNT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
+    long.send(("EVAL", script, 2, "n", "none", "own"))
+    other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))
+    assert other.replies() == [None, [1, b"other"]]
+    assert long.replies() == [b"own"] and seen == [0, 1]
+    assert other.call("GET", "n") == b"300"
+
+
+def test_more_long_scripts_than_a_node_runs_together_wait() -> None:
+    clients = Clients()
+    everyone = [clients.client() for _ in range(limits.LONG_SCRIPTS_MAX + 2)]
+    for number, client in enumerate(everyone):
+        client.send(("EVAL", COUNT + "return redis.call('GET', KEYS[1])", 1, number))
+    assert [client.replies(500) for client in everyone] == [[b"300"]] * len(everyone)
+
+
+def test_a_long_script_that_fails_keeps_its_writes_as_in_redis() -> None:
+    client = Clients().client()
+    error = answer(client, "EVAL", COUNT + "\npcall(redis.call, 'INCR', KEYS[1])\nredis.call('LPOP', KEYS[1])", 1, "n")
+    assert error.startswith("WRONGTYPE") and error.endswith("@user_script:3.")
+    assert client.call("GET", "n") == b"301"
+
+
+def test_a_long_script_in_a_transaction_and_another_database() -> None:
+    client = Clients().client()
+    script = COUNT + "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])"
+    batch = (("MULTI",), ("INCR", "n"), ("EVAL", script, 1, "n"), ("INCR", "n"), ("EXEC",))
+    assert client.together(*batch)[-1] == [1, 1, 302]
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "while true do end",
+        "while true do redis.call('PING') end",
+        "while true do pcall(function() while true do redis.call('PING') end end) end",
+        "string.gsub('a', 'a', function() redis.call('PING') end)",
+        "local large = ('x'):rep(2^20) for _ = 1, 200 do redis.call('SET', KEYS[1], large) end",
+    ],
+    ids=["endless", "endless commands", "endless in pcall", "cannot pause", "too much data"],
+)
+def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
+    client = Clients().client()
+    assert "the script has run for too long" in answer(client, "EVAL", COUNT + rest, 1, "n")
+    assert client.call("GET", "n") is None
+    assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
