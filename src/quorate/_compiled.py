@@ -41,6 +41,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/scripting/scripts.py",
     "quorate/api/resp/subscriptions.py",
     "quorate/core/bucket_generations.py",
+    "quorate/core/causality/origins.py",
     "quorate/core/changes.py",
     "quorate/core/databases.py",
     "quorate/core/feature_level.py",

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.record import LIFETIME_CHANGED, Sibling, encode_record
-from quorate.node.storage.recent_lifetimes import GENERATION_ENTRIES_MAX, RecentLifetimes
+from quorate.node.storage.recent_operations import GENERATION_ENTRIES_MAX
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
 
@@ -22,36 +23,68 @@ def deliver(cluster: Cluster, body: bytes, node: int, conflicts: str) -> None:
     records.merge(stored_key(cluster, b"k"), body, conflicts == "lww", False, lambda argument, durable: None, None)
 
 
-def race(conflicts: str, created: str, earlier: str, replacement: str, later: str, at_replica: bool = True) -> int:
-    """The edit's lifetime in the end. One record crosses the partition in each direction."""
-    cluster = Cluster(f"conflicts={conflicts}", "w=1", "r=1")
+def edit_survives(conflicts: str, created: str, earlier: str, replacement: str, level: int) -> Cluster:
+    """One record crosses the partition in each direction. `first` has the edit with the earlier change."""
+    cluster = Cluster(f"conflicts={conflicts}", "w=1", "r=1", level=level)
     editor, replica = cluster.first, cluster.second
     cluster.call(editor, created)
     cluster.part(editor)
     cluster.world.run(10_000)
+    edit = "SET b:k 12 KEEPTTL" if conflicts == "lww" else "APPEND b:k 2"
+    edits_first = earlier.startswith("APPEND")
+    if edits_first:
+        assert cluster.call(editor, edit) == 2
     cluster.call(replica, f"{earlier}; wait 50; PING")
     changed = held(cluster, replica)
     assert not isinstance(cluster.call(replica, replacement), Exception)
     cluster.world.run(100)
-    assert cluster.call(editor, "SET b:k 12 KEEPTTL" if conflicts == "lww" else "APPEND b:k 2") in (b"OK", 2)
+    assert edits_first or cluster.call(editor, edit) in (b"OK", 2)
     edited = held(cluster, editor)
     deliver(cluster, changed, editor, conflicts)
     for node in set(cluster.nodes) - {editor, cluster.fallback}:
         deliver(cluster, edited, node, conflicts)
-    assert not isinstance(cluster.call(replica if at_replica else cluster.fallback, later), Exception)
+    return cluster
+
+
+def lifetime_in_the_end(cluster: Cluster) -> int:
     cluster.heal()
     cluster.world.run(5_000)
-    assert cluster.call(editor, "GET b:k") == b"12"
-    ttl_s: int = cluster.call(editor, "TTL b:k")
+    assert cluster.call(cluster.first, "GET b:k").startswith(b"12")
+    assert len({held(cluster, node) for node in set(cluster.nodes) - {cluster.fallback}}) == 1
+    ttl_s: int = cluster.call(cluster.first, "TTL b:k")
     return round(ttl_s, -2) if ttl_s > 0 else ttl_s
 
 
+def race(
+    conflicts: str,
+    created: str,
+    earlier: str,
+    replacement: str,
+    later: str,
+    at_replica: bool = True,
+    level: int = FEATURE_LEVEL_MAX,
+) -> int:
+    """The edit's lifetime in the end. Above level 3, the replicas restart before the later change."""
+    cluster = edit_survives(conflicts, created, earlier, replacement, level)
+    if level > 3:
+        cluster.world.run(100)
+        for node in sorted(set(cluster.nodes) - {cluster.first}):
+            cluster.kill(node)
+            cluster.join(node)
+        cluster.part(cluster.first)
+        cluster.world.run(10_000)
+    assert not isinstance(cluster.call(cluster.second if at_replica else cluster.fallback, later), Exception)
+    return lifetime_in_the_end(cluster)
+
+
+@pytest.mark.parametrize("level", [3, FEATURE_LEVEL_MAX])
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("replacement", ["SET b:k new PX 60", "SET b:k x; SET b:k y", "DEL b:k", "RENAME b:k b:{k}"])
-def test_the_later_change_wins_whatever_has_replaced_the_value(conflicts: str, replacement: str) -> None:
-    assert race(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600") == 600
+def test_the_later_change_wins_whatever_has_replaced_the_value(conflicts: str, replacement: str, level: int) -> None:
+    assert race(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600", level=level) == 600
 
 
+@pytest.mark.parametrize("level", [3, FEATURE_LEVEL_MAX])
 @pytest.mark.parametrize(
     ("created", "earlier", "later", "at_replica", "ttl_s"),
     [
@@ -59,22 +92,62 @@ def test_the_later_change_wins_whatever_has_replaced_the_value(conflicts: str, r
         ("SET b:k 1", "EXPIRE b:k 7200", "EXPIRE b:k 600", False, 600),
         ("SET b:k 1", "INCR b:k; EXPIRE b:k 7200", "EXPIRE b:k 600", True, 600),
         ("SET b:k 1", "EXPIRE b:k 7200", "INCRBY b:k 0; EXPIRE b:k 600", True, 600),
+        ("SET b:k 1", "EXPIRE b:k 7200", "APPEND b:k 3; EXPIRE b:k 600", True, 600),
+        ("SET b:k 1", "EXPIRE b:k 7200", "EXPIRE b:k 600; APPEND b:k 3", True, 600),
+        ("SET b:k 1", "APPEND b:k 0; EXPIRE b:k 7200", "EXPIRE b:k 600", True, 600),
+        ("INCR b:k", "EXPIRE b:k 7200", "EXPIRE b:k 600", True, 600),
         ("SET b:k 1; EXPIRE b:k 900; PERSIST b:k", "EXPIRE b:k 300", "PERSIST b:k", True, -1),
     ],
 )
 def test_the_later_change_wins_however_it_is_made(
-    created: str, earlier: str, later: str, at_replica: bool, ttl_s: int
+    created: str, earlier: str, later: str, at_replica: bool, ttl_s: int, level: int
 ) -> None:
-    assert race("siblings", created, earlier, "DEL b:k", later, at_replica) == ttl_s
+    assert race("siblings", created, earlier, "DEL b:k", later, at_replica, level) == ttl_s
 
 
-def test_a_node_remembers_the_highest_counts_of_a_bounded_number_of_values() -> None:
-    memory = RecentLifetimes()
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("concurrent", ["EXPIRE b:k 3600", "EXPIRE b:k 3600; SET b:k 123 KEEPTTL"])
+@pytest.mark.parametrize("later", ["EXPIRE b:k 600", "EXPIRE b:k 600; SET b:k 124 KEEPTTL"])
+def test_a_longer_lifetime_of_the_edit_still_beats_a_concurrent_one(
+    conflicts: str, concurrent: str, later: str
+) -> None:
+    cluster = edit_survives(conflicts, "SET b:k 1", "EXPIRE b:k 300", "DEL b:k", FEATURE_LEVEL_MAX)
+    cluster.call(cluster.first, concurrent)
+    cluster.call(cluster.second, later)
+    assert lifetime_in_the_end(cluster) == 3600
+
+
+def test_a_change_that_was_replaced_does_not_return_when_the_delete_arrives() -> None:
+    cluster = Cluster("w=1", "r=1")
+    editor, replica = cluster.first, cluster.second
+    cluster.call(editor, "SET b:k 1")
+    cluster.part(editor)
+    cluster.world.run(10_000)
+    cluster.call(replica, "EXPIRE b:k 3600")
+    changed = held(cluster, replica)
+    cluster.call(replica, "DEL b:k")
+    cluster.call(editor, "APPEND b:k 2; EXPIRE b:k 300")
+    deliver(cluster, held(cluster, editor), replica, "siblings")
+    cluster.call(editor, "EXPIRE b:k 600")
+    deliver(cluster, changed, editor, "siblings")
+    assert lifetime_in_the_end(cluster) == 3600
+
+
+def test_without_a_replacement_a_longer_lifetime_of_the_origin_beats_that_of_the_edit() -> None:
+    cluster = Cluster("w=1", "r=1")
+    cluster.call(cluster.first, "SET b:k 1")
+    cluster.on_both_sides("EXPIRE b:k 3600", "APPEND b:k 2; EXPIRE b:k 600")
+    assert lifetime_in_the_end(cluster) == 3600
+
+
+def test_at_level_3_a_node_remembers_the_highest_counts_of_a_bounded_number_of_values() -> None:
+    cluster = Cluster(level=3)
+    memory = cluster.nodes[cluster.first].storage.records.recent
     high, low = (Sibling(1, 1, 1, b"", kind=count * LIFETIME_CHANGED, deleted=(7, 64)) for count in (9, 5))
-    memory.note(b"k", high)
-    memory.note(b"k", low)
-    assert (memory.highest(b"k", (7, 128)), memory.highest(b"other", (7, 64))) == (0, 0)
+    memory.note_lifetime(b"k", high)
+    memory.note_lifetime(b"k", low)
+    assert (memory.highest_count(b"k", (7, 128)), memory.highest_count(b"other", (7, 64))) == (0, 0)
     for generation, expected in enumerate((9, 0)):
         for number in range(GENERATION_ENTRIES_MAX):
-            memory.note(b"%d %d" % (generation, number), low)
-        assert memory.highest(b"k", (7, 64)) == expected
+            memory.note_lifetime(b"%d %d" % (generation, number), low)
+        assert memory.highest_count(b"k", (7, 64)) == expected

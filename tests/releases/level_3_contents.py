@@ -35,7 +35,7 @@ class Level3Contents:
                     for name in COUNTERS:
                         increments.hincrby(key, name, 5)
                 increments.execute()
-            db.set("types:log", "one", ex=2 * DAY_S)
+            db.set("types:log", "one", ex=2 * DAY_S)  # From level 4, its edits also have stamps.
             db.append("types:log", " two")
             db.expire("types:log", DAY_S)
             db.append("types:log", " three")

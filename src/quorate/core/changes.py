@@ -51,6 +51,12 @@ PATCH: Final = 12
 KEEP_LIFETIME: Final = 13
 """The last change of a request that writes a string: the key keeps the lifetime that it had before the request
 (`core.kept_lifetimes`). From feature level 3."""
+SWAP_LIFETIME: Final = 14
+"""As an `ASSIGN` of `core.cells.EXPIRY`, but answered by the expiry that the key had (0: none)."""
+GET_AND_EXPIRE: Final = 15
+"""The same for a string or counter only, and answered by its value."""
+SWAPS_LEVEL: Final = 4
+"""The feature level that these two need."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -74,7 +80,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
     cell at the same time may both be told that they were."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=KEEP_LIFETIME)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=GET_AND_EXPIRE)]
     name: CellName
     value: CellValue = None
     conditions: Annotated[int, Meta(ge=0, le=127)] = 0
@@ -160,7 +166,7 @@ def _is_possible(change: Change) -> bool:
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
     if change.action >= ADOPT:
-        return False
+        return change.action in (SWAP_LIFETIME, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
     if change.action == REMOVE_SEEN:
         return isinstance(value, bytes)
     if change.action in (CLAIM_SOURCE, CLAIM_TARGET, RELEASE):

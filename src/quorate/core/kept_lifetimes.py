@@ -6,7 +6,16 @@ from typing import NamedTuple
 
 from quorate.core.causality.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.origins import Origin, SeenChanges, next_change, origin_of, versions_in
+from quorate.core.causality.origins import (
+    STAMPS_LEVEL,
+    Origin,
+    SeenChanges,
+    Stamp,
+    next_change,
+    origin_of,
+    stamp_of,
+    versions_in,
+)
 from quorate.core.cells import has_names
 from quorate.core.generations import Generation, generation_of
 from quorate.core.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
@@ -18,10 +27,17 @@ class KeptLifetime(NamedTuple):
     changes: int = 0
     expiry_ms: int = -1
     """As `own_expiry_ms` gives it."""
+    stamp: Stamp | None = None
 
-    def changed(self, now_ms: int, expiry_ms: int, seen: SeenChanges) -> KeptLifetime:
-        changes = max(self.changes, seen(self.origin))
-        return self._replace(changes=next_change(self.origin, changes, now_ms, expiry_ms))
+    def changed(self, time: int, now_ms: int, expiry_ms: int, seen: SeenChanges) -> KeptLifetime:
+        """After a change in the event that writes the new value. `time`: the HLC time of that event."""
+        changes = self.changes if self.stamp else max(self.changes, seen(self.origin))
+        stamp = self.stamp.changed(time) if self.stamp else None
+        return self._replace(changes=next_change(self.origin, changes, now_ms, expiry_ms), stamp=stamp)
+
+    def stamped_origin(self) -> tuple[int, ...]:
+        """As the new value stores it."""
+        return (*self.origin, *(self.stamp or ()))
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
         """Of a new value that has this expiry."""
@@ -31,22 +47,29 @@ class KeptLifetime(NamedTuple):
         return kind + BLIND if blind and kind else kind  # `as_blind` would count a change.
 
 
-def lifetime_to_keep(record: Record, now_ms: int) -> KeptLifetime:
+def lifetime_to_keep(record: Record, now_ms: int, level: int) -> KeptLifetime:
     """The lifetime that a reader of `record` sees. An expired key keeps its origin: it may be prolonged elsewhere."""
     found = generation_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.cells or found.expiry_ms):
         expiry_ms = own_expiry_ms(found.siblings[-1].kind, found.siblings[-1].expiry_ms)
-    origin = _origin_in(record, found)
+    string = _string_to_follow(record, found)
+    origin = _origin_of_cells(record, found) if string is None else origin_of(string)
     changes = max([one.changes for one in versions_in(record) if one.origin == origin], default=0)
-    return KeptLifetime(origin, changes, expiry_ms)
+    stamp = None if string is None else stamp_of(string, level)
+    return KeptLifetime(origin, changes, expiry_ms, stamp or (Stamp() if origin and level >= STAMPS_LEVEL else None))
 
 
-def _origin_in(record: Record, found: Generation) -> Origin:
+def _string_to_follow(record: Record, found: Generation) -> Sibling | None:
     if found.lives:
-        return origin_of(found.siblings[-1]) if found.siblings else (0, found.since)
-    if strings := [one for one in record.siblings if one.kind != TOMBSTONE and one.time >= found.previous]:
-        return origin_of(max(strings, key=lambda one: one.time))
+        return found.siblings[-1] if found.siblings else None
+    strings = [one for one in record.siblings if one.kind != TOMBSTONE and one.time >= found.previous]
+    return max(strings, key=lambda one: one.time, default=None)
+
+
+def _origin_of_cells(record: Record, found: Generation) -> Origin:
+    if found.lives:
+        return 0, found.since
     return (0, found.previous) if has_names(record.cells) else ()
 
 

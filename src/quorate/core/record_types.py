@@ -72,12 +72,13 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     deleted: Operations = ()
     """Of a delete: the operations that had written what it has replaced itself. A retry may be under way.
 
-    A value holds its `origin` here, because a further field would change the encoding of every record."""
+    A value holds its `origin` here, and from feature level 4 a stamp after it (`core.causality.origins`), because a
+    further field would change the encoding of every record."""
 
     @property
     def origin(self) -> tuple[int, ...]:
         """Whose lifetime this value has kept (`core.causality.origins`). Empty: it began a lifetime of its own."""
-        return () if self.kind == TOMBSTONE else self.deleted
+        return () if self.kind == TOMBSTONE else self.deleted[:2]
 
     @property
     def dot(self) -> Dot:

@@ -87,6 +87,7 @@ class CellEvent:
         self._record = record
         self._rules = rules
         self.seen_changes = rules.seen_changes
+        self.level = rules.level
         self._level_2 = writes_level_2(record, rules.level)
         self.actor = actor
         self.counter = end_of_block(record.clock.get(actor, 0)) + 1
@@ -140,12 +141,17 @@ class CellEvent:
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)
 
+    def expiry_after_write(self) -> int:
+        """The key's own, or else the bucket's `ttl` from now."""
+        if self.own or not self.restarts_ttl:
+            return self.expiry_ms
+        return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
+
     def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
         """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
-        if not self.own and self.restarts_ttl:
-            self.expiry_ms = self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
+        self.expiry_ms = self.expiry_after_write()
         keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
         if string is not None:
@@ -174,13 +180,13 @@ class CellEvent:
         """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
         and may have been prolonged."""
         kept = self.kept if self.merges else NOTHING_KEPT
-        kept = kept.changed(self.now_ms, self.expiry_ms, self.seen_changes) if self.sets_lifetime else kept
+        kept = kept.changed(self.time, self.now_ms, self.expiry_ms, self.seen_changes) if self.sets_lifetime else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
         if not kept.origin:
             return [new]
-        siblings = [replace(new, deleted=kept.origin)]
+        siblings = [replace(new, deleted=kept.stamped_origin())]
         if not blind and not self._rules.last_write_wins:
             expired = may_live_elsewhere(self._record, self.now_ms, self._rules.apart_since_ms)
             siblings += [one for one in expired if one.actor != self.actor]

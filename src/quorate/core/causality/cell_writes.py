@@ -25,6 +25,7 @@ from quorate.core.changes import (
     CLAIM_SOURCE,
     CLEAR,
     EXCHANGE,
+    GET_AND_EXPIRE,
     IF_ABSENT,
     IF_GREATER,
     IF_KEY_PRESENT,
@@ -37,6 +38,7 @@ from quorate.core.changes import (
     RELEASE,
     REMOVE,
     REMOVE_SEEN,
+    SWAP_LIFETIME,
     UNCHANGED,
     WITHDRAW,
     Change,
@@ -174,12 +176,13 @@ class CellWrite:
         """That of the record, as the earlier requests of this event have left it."""
         event = self.event
         if not self.changed:
-            return lifetime_to_keep(self._record, event.now_ms)
+            return lifetime_to_keep(self._record, event.now_ms, event.level)
         if not self._siblings and not self._now():
             return NOTHING_KEPT
-        kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
-        kept = kept.changed(event.now_ms, event.expiry_ms, event.seen_changes) if event.sets_lifetime else kept
-        return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1)
+        kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms, event.level)
+        if event.sets_lifetime:
+            kept = kept.changed(event.time, event.now_ms, event.expiry_ms, event.seen_changes)
+        return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
 
     def _patch(self, change: Change) -> int:
         strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
@@ -264,6 +267,8 @@ class CellWrite:
             return None
         if name == read.EXPIRY and action == ASSIGN:
             return self._set_lifetime(change.value)
+        if action in (SWAP_LIFETIME, GET_AND_EXPIRE):
+            return self._swap_lifetime(change)
         if action == REMOVE:
             return self._remove(change, cells) if cells else 0
         if action == REMOVE_SEEN:
@@ -296,6 +301,18 @@ class CellWrite:
         event.expiry_ms, event.own, event.sets_lifetime = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
         self.changed = True
         return CHANGED if had_one else ADDED
+
+    def _swap_lifetime(self, change: Change) -> Outcome:
+        event = self.event
+        found: Outcome = event.expiry_after_write() if self.changed else event.expiry_ms
+        if change.action == GET_AND_EXPIRE:
+            self._refuse_other_type(read.COUNTER)
+            strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+            if not strings:
+                return None
+            found = strings[-1].value
+        self._set_lifetime(change.value)
+        return found
 
     def _meets(self, change: Change, cells: list[Cell]) -> bool:
         conditions = change.conditions

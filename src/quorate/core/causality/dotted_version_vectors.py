@@ -31,7 +31,14 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
-from quorate.core.causality.origins import SeenChanges, next_change, none_seen, with_latest_lifetimes
+from quorate.core.causality.origins import (
+    SeenChanges,
+    may_get_earlier_change,
+    next_change,
+    none_seen,
+    stamp_of,
+    with_latest_lifetimes,
+)
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
 from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX
@@ -249,17 +256,16 @@ def change_lifetime(
     """
     siblings = [
         with_lifetime(sibling, expiry_ms, now_ms, level, seen)
-        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling, seen))
+        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling, level, seen))
         else sibling
         for sibling in record.siblings
     ]
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
 
 
-def _is_permanent(value: Sibling, seen: SeenChanges) -> bool:
+def _is_permanent(value: Sibling, level: int, seen: SeenChanges) -> bool:
     """Has a command made it so, and is there no later change that it may yet get?"""
-    is_behind = bool(value.origin) and seen(value.origin) > value.kind // LIFETIME_CHANGED
-    return not (is_behind or own_expiry_ms(value.kind, value.expiry_ms))
+    return not (may_get_earlier_change(value, level, seen) or own_expiry_ms(value.kind, value.expiry_ms))
 
 
 def own_expiry_ms(kind: int, expiry_ms: int) -> int:
@@ -287,7 +293,11 @@ def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int, level: int, see
     """The same event with an expiry that a command has set, which wins over the one that it had."""
     if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
-    changes = max(sibling.kind // LIFETIME_CHANGED, seen(sibling.origin) if sibling.origin else 0)
+    changes = sibling.kind // LIFETIME_CHANGED
+    if stamp := stamp_of(sibling, level):
+        sibling = replace(sibling, deleted=(*sibling.origin, *stamp.changed(sibling.time)))
+    elif sibling.origin:
+        changes = max(changes, seen(sibling.origin))
     # Older nodes only count, so their changes would lose to shorter ones.
     after = next_change(sibling.origin, changes, now_ms, expiry_ms if level >= _COUNTS_BY_EXPIRY_LEVEL else -1)
     return _with_expiry(sibling, max(changes, after) * LIFETIME_CHANGED + (sibling.kind & BLIND), expiry_ms)

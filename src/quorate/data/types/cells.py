@@ -270,7 +270,8 @@ async def change(session: Session, key: Key, changes: Sequence[Change], expiry_m
     if expiry_ms == BUCKET:
         return (await session.put(PutRequest(*key, changes=tuple(changes)))).outcomes
     result = await session.put(PutRequest(*key, changes=(*changes, Change(ASSIGN, EXPIRY, expiry_ms))))
-    if result.siblings:  # A number that was put and then incremented has a value beside the cells.
+    # At feature level 1, a coordinator of Quorate 0.1 leaves out the string beside a counter.
+    if result.siblings and session.store.transactions() is None:
         session.progress = "the change was done, but the lifetime may be the old one; do not repeat the change"
         await session.change_lifetime(LifetimeRequest(*key, expiry_ms))
     return result.outcomes[:-1]

@@ -231,7 +231,7 @@ class CellOperation:
         rules = Rules(bucket.ttl_ms, self._coordinator.view.level)
         rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
         rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
-        rules.seen_changes = partial(self._coordinator.storage.records.recent.lifetimes.highest, self._key)
+        rules.seen_changes = partial(self._coordinator.storage.records.recent.highest_count, self._key)
         return rules
 
     def _rehearses(self, found: Previous, rules: Rules) -> bool:
@@ -309,7 +309,7 @@ class CellOperation:
         body = encode_record(record)
         coordinator.storage.records.decoded.remember(key, body, record)
         for sibling in record.siblings:
-            coordinator.storage.records.recent.lifetimes.note(key, sibling)
+            coordinator.storage.records.recent.note_lifetime(key, sibling)
         home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(

@@ -5,8 +5,11 @@ version is made, what a client puts between the read and the write stands afterw
 two arrives first.
 
 Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy, and
-hands an edited string to a replica (`node.storage.recent_lifetimes`). It holds a turn meanwhile (`core.turns`), so a
-move of the key copies the new lifetime, or is over.
+at feature level 3 hands an edited string to a replica (`core.causality.origins`). It holds a turn meanwhile
+(`core.turns`), so a move of the key copies the new lifetime, or is over.
+
+A key with cells gets its lifetime in an event at its coordinator, and may hold another value by then. From level 4, the
+reply therefore comes from that event, not from the read.
 
 Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
 replica applies to what it holds, which a replica that lags applies to another value.
@@ -21,8 +24,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of
+from quorate.core.causality.origins import STAMPS_LEVEL
 from quorate.core.cells import EXPIRY, has_names
-from quorate.core.changes import ADDED, ASSIGN, IF_KEY_PRESENT, Change
+from quorate.core.changes import ADDED, ASSIGN, GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_LIFETIME, SWAPS_LEVEL, Change
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import NO_PREVIOUS
@@ -133,15 +137,16 @@ class LifetimeOperation:
 
     def _change_strings(self, get: GetOperation, bucket: BucketView, placement: Placement, record: Record) -> None:
         coordinator, request = self._coordinator, self._request
-        if not placement.stores and any(one.origin for one in record.siblings):
+        level = coordinator.view.level
+        if level < STAMPS_LEVEL and not placement.stores and any(one.origin for one in record.siblings):
             # Only replicas know the changes that an edited value may yet get.
             replicas = tuple(one for one in placement.replicas if one in get.answers)
             if replicas:
                 self._release()
                 LifetimeForward(coordinator, request, replicas, self._reply).start(self._left_ms())
                 return
-        now_ms, level = coordinator.ports.clock.wall_ms(), coordinator.view.level
-        seen = partial(coordinator.storage.records.recent.lifetimes.highest, get.key)
+        now_ms = coordinator.ports.clock.wall_ms()
+        seen = partial(coordinator.storage.records.recent.highest_count, get.key)
         changed = change_lifetime(record, request.expiry_ms, now_ms, bucket.ttl_ms > 0, level, seen)
         if changed is record:
             self._reply(self._result)
@@ -153,7 +158,10 @@ class LifetimeOperation:
         """A key with cells gets its lifetime in one event. Quorate 0.1 leaves out the string beside a counter."""
         request = self._request
         self._release()  # The key's coordinator takes a turn of its own for this write.
-        change = Change(ASSIGN, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
+        action = ASSIGN
+        if self._coordinator.view.level >= SWAPS_LEVEL:
+            action = GET_AND_EXPIRE if request.strings_only else SWAP_LIFETIME
+        change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
         def on_changed(result: PutResult | Failure) -> None:
             self._cells_done = True
@@ -161,6 +169,8 @@ class LifetimeOperation:
                 self._reply(result)
             elif result.outcomes == (None,):  # The key is gone by now.
                 self._reply(LifetimeResult([]))
+            elif action != ASSIGN:
+                self._reply(_as_found(self._result, result))
             elif self._result.siblings and self._coordinator.view.metadata.level == 1:
                 self._on_result = partial(_after_first_write, self._on_result)
                 self.start()
@@ -229,6 +239,17 @@ class LifetimeOperation:
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+
+
+def _as_found(read: LifetimeResult, written: PutResult) -> LifetimeResult:
+    """`read`, with the value or the lifetime that the write has found."""
+    if written.before is not None:  # The bucket has got `conflicts=none` since the read.
+        return LifetimeResult(written.before.siblings, written.before.collection)
+    (found,) = written.outcomes
+    if isinstance(found, bytes):
+        return LifetimeResult([*read.siblings[:-1], replace(read.siblings[-1], value=found)])
+    collection = None if read.collection is None else replace(read.collection, expiry_ms=found)
+    return LifetimeResult([replace(one, expiry_ms=found) for one in read.siblings], collection)
 
 
 def _after_first_write(reply: LifetimeReply, result: LifetimeResult | Failure) -> None:

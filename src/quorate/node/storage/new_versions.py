@@ -111,7 +111,7 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
 
 
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
-    """Give the new value in `made`, which is the latest, an origin (`core.causality.origins`)."""
+    """Give the new value in `made`, which is the latest, an origin with its stamp (`core.causality.origins`)."""
     if not origin:
         return made
     record = decode_record(made[1])
@@ -190,7 +190,7 @@ class NewVersions:
         """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
         if record is None or not descends(record.clock, seen.clock):
             return KeptLifetime()
-        return lifetime_to_keep(record, self._clock.wall_ms())
+        return lifetime_to_keep(record, self._clock.wall_ms(), self._view.level)
 
     def _add_keeping(
         self, found: Previous, name: int, seen: Context, put: PutRequest, kept: KeptLifetime, ttl_ms: int, lww: bool
@@ -201,7 +201,7 @@ class NewVersions:
         made = self._add(
             found, name, seen, lww, put.value, put.content_type, kind, expiry_ms, put.operation, put.repeated, cells
         )
-        return _with_origin(made, kept.origin)
+        return _with_origin(made, kept.stamped_origin())
 
     def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
         """Feature level 1 has no marks, so a refusal would not help there."""
@@ -336,7 +336,7 @@ class NewVersions:
         made = self._add(
             found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
         )
-        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.origin)
+        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.deleted if own.origin else ())
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """`event` of a put from here as one that is later than `after`, and the marker beside it.

@@ -93,7 +93,7 @@ class Storage:
             hybrid_clock=self.hybrid_clock,
             clock=clock,
             count=ports.count,
-            recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
+            recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms, lambda: view.level),
         )
         self.registers = RegisterStore(engine, self.commits, self.records, view, options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)
