@@ -26,6 +26,7 @@ CAUGHT_BY = {
     "expiry-is-not-decided": 1,
     "the-buckets-ttl-does-not-restart": 1,
     "an-append-undoes-an-expire": 28,
+    "a-lifetime-goes-to-another-value": 1,
     "appends-do-not-take-turns": 3,
     "two-coordinators-append-at-once": 1,
     "a-stale-coordinator-does-not-read-first": 1,
@@ -99,6 +100,7 @@ def test_the_report_counts_the_pairs_of_features_that_met(tmp_path) -> None:
 
 def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
     by_scenario = {"a-merge-revives-a-lost-proposal"}  # See `test_merge_revives_what_a_conversion_dropped`.
+    by_scenario.add("a-dropped-lifetime-beats-a-later-one")  # See `STORIES` in `test_mutants`.
     assert {*CAUGHT_BY, *by_scenario} == {name for name, one in mutants().items() if one.options.workload == "mixed"}
 
 

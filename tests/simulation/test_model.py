@@ -392,3 +392,21 @@ def test_a_change_of_conflicts_keeps_one_of_the_siblings() -> None:
     ]
     assert allowed("siblings", [*before, "3 8-9: KV.GET → [('b', '', 0)]"])
     assert not allowed("siblings", [*before, "3 8-9: KV.GET → []"])
+
+
+def test_getex_gives_its_lifetime_only_to_the_value_that_it_returns() -> None:
+    def ends(put: str, reply: str) -> list[int]:
+        raced = ["1 1-2: INCRBY 5 → 5", f"2 3-8: GETEX PX 1000 → '{reply}'", f"2 4-5: {put} → 'OK'"]
+        return [end for end in (-1, 1005) if allowed("lww", [*raced, f"3 20-21: PEXPIRETIME → {end}"])]
+
+    assert ends("SET 7", "5") == [-1]
+    assert 1005 in ends("SET 7", "7")
+    assert 1005 in ends("SET 7 KEEPTTL", "5")
+
+
+def test_a_later_change_of_an_edit_beats_one_that_a_delete_has_dropped() -> None:
+    raced = [
+        *("1 1-2 eu: SET a → 'OK'", "2 3-4 eu: PERSIST → 0", "2 5-6 eu: DEL → 1", "2 7-8 us: APPEND b → 2"),
+        "2 9-10 eu: PEXPIREAT 1000 → 1",
+    ]
+    assert [end for end in (-1, 1000) if allowed("siblings", [*raced, f"3 20-21: PEXPIRETIME → {end}"])] == [1000]

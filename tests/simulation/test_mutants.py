@@ -24,6 +24,7 @@ from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
 from tests.regressions import test_changed_conflicts_drop_values as changed_conflicts
 from tests.regressions import test_definite_failure_becomes_visible as definite_failure
+from tests.regressions import test_earlier_lifetime_beats_a_later_one as earlier_lifetime
 from tests.regressions import test_first_attempt_comes_to_light as first_attempt
 from tests.regressions import test_plain_puts_pile_up as plain_puts
 from tests.regressions import test_reads_on_the_old_ring_miss_writes_on_the_new as old_ring
@@ -76,6 +77,9 @@ STORIES: dict[str, Callable[[], None]] = {
     ),
     "a-store-that-was-set-back-keeps-all": lambda: (
         test_missed_collections.test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(3)
+    ),
+    "a-dropped-lifetime-beats-a-later-one": lambda: (
+        earlier_lifetime.test_the_later_change_wins_whatever_has_replaced_the_value("siblings", "DEL b:k", 4)
     ),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,
     "a-fallback-counts-beside-its-home": test_sloppy_quorum.test_a_slow_home_and_its_fallback_count_as_one,

@@ -416,7 +416,7 @@ class MixedSimulation:
         rng, features = occurrence.rng, self._features
         decided = subject.bucket.conflicts == ("none",)
         traffic = self._traffic(subject, rng)
-        if self._append_together(name, subject, traffic):
+        if self._append_together(name, subject, traffic) or self._renew_during_put(name, subject, traffic):
             return
         count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1
         subject.features.update(["race"] * (count > 1))
@@ -456,6 +456,23 @@ class MixedSimulation:
 
         self._busy += 1
         self.loop.after_ms(rng.choice(PAUSES_MS) * rng.uniform(1.0, 2.0), send)
+        return True
+
+    def _renew_during_put(self, name: str, subject: Subject, traffic: Traffic) -> bool:
+        """In some rounds, a SET replaces a counter just as another client changes the counter's lifetime."""
+        rng = self._streams.stream("renewals", name)
+        fits = "none" not in subject.bucket.conflicts and {"counter", "expire", "reset", "race"} <= self._features
+        if not fits or self.options.level in (1, 2, 3) or not rng.chance(0.15):
+            return False
+        counter, renewal, put = traffic.renewal_and_put()
+        region = rng.choice(regions_of(self.cluster.ring))
+
+        def requests() -> Iterator[Request]:
+            yield from counter
+            self._start_client(subject, iter([put]), region, rng, (rng.uniform(0.0, 3.0),))
+            yield renewal
+
+        self._start_client(subject, requests(), region, rng, (0.0,))
         return True
 
     def _start_client(

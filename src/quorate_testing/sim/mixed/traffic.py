@@ -92,6 +92,13 @@ class Traffic:
     def append(self) -> Request:
         return Request((("APPEND", KEY, self._text()),), ("string", "race"))
 
+    def renewal_and_put(self) -> tuple[list[Request], Request, Request]:
+        """Requests that make the key a counter, and then two that are to race."""
+        counter = [Request((("DEL", KEY),), ("reset",)), Request((("INCRBY", KEY, self._amount()),), ("counter",))]
+        renewal = self._rng.choice((("GETEX", KEY, "PX", "600000"), ("PERSIST", KEY)))
+        put = ("SET", KEY, self._amount(), *self._rng.choice(((), ("PX", "900000"))))
+        return counter, Request((renewal,), ("expire", "race")), Request((put,), ("reset", "race"))
+
     def late_repeat(self, others: int) -> list[Request]:
         """A write, `others` more, and then the first again under the same operation id."""
         puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]

@@ -62,6 +62,8 @@ class Lifetime(NamedTuple):
     """The write that created the value."""
     saw: frozenset[int] = frozenset()
     """The writes that the key had when it got this lifetime."""
+    bound: bool = False
+    """It cannot pass to a string that a concurrent write has put in place of all that it saw."""
 
 
 class Fact(NamedTuple):

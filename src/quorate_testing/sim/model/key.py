@@ -47,6 +47,10 @@ class Step:
     """Its outcome is unknown."""
     inherits: bool
     """A value that keeps the key's lifetime must get the concurrent changes of it."""
+    binds_lifetime: bool
+    """A change of the lifetime applies to the value that its reply is about."""
+    is_edit: Callable[[int], bool]
+    """Does this write keep the key's lifetime?"""
     first_of_round: int
     """Writes with lower numbers are known to all replicas."""
     facts: set[Fact]
@@ -62,12 +66,20 @@ class Key:
         self.name = name
         self.choose = choose = step.choose
         self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
-        self.live = self._without_expired_siblings(unexpired(self.all, step.now, choose))
+        self.live = self._without_expired_siblings(unexpired(self._without_stray_lifetimes(), step.now, choose))
         types = sorted({fact.type for fact in self.live} - {LIFETIME})
         self.type = choose.one_of(types) if types else ""
         """Empty if the key does not exist. If concurrent writes left several types, one hides the others."""
         self.hides_another_type = len(types) > 1
         self.lifetime = lifetime_of(self.live, step.now, choose) if types else None
+
+    def _without_stray_lifetimes(self) -> list[Fact]:
+        values = [fact for fact in self.all if fact.type != LIFETIME]
+        if not values or not all(is_text(fact) and not self._step.is_edit(fact.write) for fact in values):
+            return self.all
+        puts = {fact.write for fact in values}
+        stray = [one for one in lifetimes_in(self.all) if one.bound and puts.isdisjoint(one.saw)]
+        return [fact for fact in self.all if fact.value not in stray]
 
     def _without_expired_siblings(self, facts: list[Fact]) -> list[Fact]:
         siblings = [fact for fact in facts if is_text(fact)]
@@ -153,7 +165,7 @@ class Key:
         self.add(STRING, "", value, content_type)
         if not (stays and self._step.alone):
             end = lifetime.end if lifetime.own else self._bucket_end()
-            self.add(LIFETIME, "", lifetime._replace(end=end, rank=KEPT))
+            self.add(LIFETIME, "", lifetime._replace(end=end, rank=KEPT, bound=False))
 
     def restore(self, facts: Iterable[Fact]) -> None:
         """Undo the removal of expired facts."""
@@ -175,7 +187,7 @@ class Key:
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
-        self._replace_lifetime(end, self._is_own(end), COMMANDED)
+        self._replace_lifetime(end, self._is_own(end), COMMANDED, self._step.binds_lifetime)
 
     def changed(self) -> None:
         """After a write to a part of the value: keep the key's own lifetime, or else restart the bucket's."""
@@ -192,9 +204,9 @@ class Key:
             self._replace_lifetime(self._bucket_end(), False, CREATED if recent and not self._step.alone else KEPT)
         elif not self._step.alone:
             # For the case that a concurrent delete removes the lifetime, but not this write.
-            self.add(LIFETIME, "", self.lifetime._replace(rank=KEPT))
+            self.add(LIFETIME, "", self.lifetime._replace(rank=KEPT, bound=False))
 
-    def _replace_lifetime(self, end: Moment, own: bool, rank: int) -> None:
+    def _replace_lifetime(self, end: Moment, own: bool, rank: int, bound: bool = False) -> None:
         since = min([one.since for one in lifetimes_in(self.live)], default=LONG_AGO)
         first_write = min([fact.at for fact in self.live], default=LONG_AGO)
         ended = [one for one in lifetimes_in(self.all) if since.surely_before(one.end) and one.end <= first_write]
@@ -202,7 +214,8 @@ class Key:
             since = first_write  # Its writer had missed the expiry, and began the next generation unawares.
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
-        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin, frozenset(fact.write for fact in self.live)))
+        saw = frozenset(fact.write for fact in self.live)
+        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin, saw, bound))
 
     def _bucket_end(self) -> Moment:
         ttl_ms = self._step.ttls_ms[self.name]

@@ -69,6 +69,8 @@ class Operation:
     """False if fallbacks may have replaced replicas."""
     edits_in_one_step: bool = True
     """False below feature level 3, where APPEND and KEEPTTL read and then write."""
+    lifetimes_in_one_step: bool = True
+    """False below feature level 4, where GETEX reads a counter and then changes the lifetime of whatever is there."""
     one_coordinator: bool = False
     """The cluster has one region, and has had no fault."""
     one_region: bool = False
@@ -476,6 +478,8 @@ class _Search:
             alone=alone and operation.round not in self._contexts,
             unfinished=not operation.known,
             inherits=bool(self._inherit >> number & 1),
+            binds_lifetime=operation.lifetimes_in_one_step and "none" not in operation.conflicts,
+            is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_lifetime,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.core import kept_lifetimes, register_values, store
-from quorate.core.causality import cell_events, dotted_version_vectors
+from quorate.core.causality import cell_events, dotted_version_vectors, origins
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.keyspace import storage_key
 from quorate.core.pages import mark_trees
 from quorate.core.quorum import second_round
@@ -16,7 +17,7 @@ from quorate.core.store import Failure
 from quorate.data.session import Session
 from quorate.node.healing import restoring
 from quorate.node.ring import bucket_changes, conversion
-from quorate.node.serving import cell_operation, coordinator, repeats
+from quorate.node.serving import cell_operation, coordinator, lifetime_operation, repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.serving.moved_copies import MovedCopy
@@ -73,6 +74,25 @@ def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
 )
 def an_append_undoes_an_expire(patches: Patches) -> None:
     patches.replace(dotted_version_vectors, "with_latest_lifetimes", lambda siblings, left, right: siblings)
+
+
+@mutant(
+    "A merge does not note that a SET or a delete has dropped the changes of an edited string's lifetime.",
+    ("model",),
+    SimOptions(workload="mixed"),
+    "only this workload edits strings",
+    unseen_because="few seeds deliver an edit in one direction between two changes; a scenario covers it",
+)
+def a_dropped_lifetime_beats_a_later_one(patches: Patches) -> None:
+    patches.replace(origins, "_has_replaced", lambda record, origin, other: False)
+
+
+@_of_model(
+    "GETEX and PERSIST read a counter, and then change the lifetime of the value that has replaced it.",
+    *("counter", "lww", "expire", "reset", "race"),
+)
+def a_lifetime_goes_to_another_value(patches: Patches) -> None:
+    patches.replace(lifetime_operation, "SWAPS_LEVEL", FEATURE_LEVEL_MAX + 1)
 
 
 @_of_model("APPEND reads and writes at the client's node, not at the key's coordinator.", "string", "lww", "race")
