@@ -447,3 +447,39 @@ def test_founders_and_newcomers_have_no_note(level: int) -> None:
     cluster.begin(2, MembershipChange("join", "n6"))
     cluster.run_until(lambda: 6 in cluster.nodes, "n6 starts")
     assert not any(node.storage.emptied.version for node in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_all_replicas_are_emptied_while_former_ones_still_have_some_keys(level: int) -> None:
+    """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
+    cluster = Cluster(level=level)
+    set_bucket(cluster, b"b", regions="us")
+    cluster.until_steady()
+    cluster.transfer()
+    set_bucket(cluster, b"b", regions="eu")
+
+    def kept() -> set[bytes]:
+        keys = [key for number in (2, 4, 6) for space, key in cluster.engines[number].data if space == Space.DATA]
+        return {key[4:] for key in keys if key[2:4] == b"\x01b"}
+
+    cluster.run_until(lambda: len(kept()) < 2, "the former replicas drop a key", 60_000, 0.5)
+    assert kept() == {b"y"}
+    start_empty(cluster, EU)
+    until_filled(cluster, "b:x", "b:y")
+    cluster.world.run(SETTLED_MS)
+    assert [read(cluster, key) for key in ("b:x", "b:y")] == ["refused", "refused"]
+    assert "bucket 'b'" in cluster.nodes[1].report()["partial_transactions"] and warned(cluster) == list(EU)
+    accept(cluster, EU)
+    until_filled(cluster)
+    assert cluster.balances("b:x", "b:y") == [None, 130], "the credit has returned without the debit"
+
+
+def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are_emptied() -> None:
+    cluster = Cluster()
+    set_bucket(cluster, b"locks", regions="eu")
+    cluster.until_steady()
+    cluster.world.run(SETTLED_MS)
+    start_empty(cluster, EU)
+    until_filled(cluster)
+    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
+    assert read(cluster, "locks:a") is None

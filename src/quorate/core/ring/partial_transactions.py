@@ -77,10 +77,10 @@ class LostDisks(NamedTuple):
         found: set[bytes] = set()
         replaced: set[bytes] = set()
         for until in sorted({one for one in self.emptied.values() if one <= self.version}):
-            lost = _lost_with(metadata, [member for member, one in self.emptied.items() if one >= until])
-            for name in _among(metadata, lost, traces_by_name):
-                if lost.get(_rules_of(metadata, name)) == "all":
-                    continue  # Its traces may be those of transactions since the loss.
+            emptied = [member for member, one in self.emptied.items() if one >= until]
+            if all(member.number in emptied for member in metadata.ring.members):
+                continue  # No member is left that could have kept a key.
+            for name in _among(metadata, _lost_with(metadata, emptied), traces_by_name):
                 entry = metadata.bucket_generations.entry(name)
                 if entry.live <= until:
                     found.add(name)
