@@ -171,6 +171,18 @@ def test_scan_shows_the_moment_it_began(lab: Lab) -> None:
     assert len(contents(engine)) == 251
 
 
+def test_a_pin_shows_its_moment_in_every_scan(lab: Lab) -> None:
+    engine = lab.open()
+    before = [(b"%04d" % number, b"old") for number in range(500)]
+    engine.write([(Space.DATA, key, value) for key, value in before])
+    pin = engine.pin()
+    engine.write([(Space.DATA, key, None if number % 2 else b"new") for number, (key, _) in enumerate(before)])
+    engine.write([(Space.DATA, b"0000a", b"new")])
+    assert list(pin.scan(b"0400", END)) == before[400:]
+    assert list(pin.scan(b"", b"0100")) == before[:100]
+    assert list(pin.scan(b"0000a", b"0001")) == []
+
+
 def test_sync_answers_on_the_loop_later_and_in_order(lab: Lab) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])

@@ -161,8 +161,25 @@ class FakeIndexes:
         reply(IndexesDocument([], []))
 
 
+class FakeSnapshots:
+    """As below feature level 4."""
+
+    async def open(self, bucket: bytes) -> int:
+        return 0
+
+    def find(self, bucket: bytes, number: int) -> None:
+        return None
+
+    def close(self, bucket: bytes, number: int) -> None:
+        pass
+
+    async def may_have_traces(self, bucket: bytes) -> bool:
+        return True
+
+
 class FakeStore:
     indexes = FakeIndexes()
+    snapshots = FakeSnapshots()
 
     def __init__(self, clock: FakeClock | Any, data: FakeData | None = None, number: int = 1) -> None:
         self.clock = clock

@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterator, Sequence
 
+from quorate.adapters.storage.memory import CopiedPin
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 
@@ -129,6 +130,9 @@ class DictEngine:
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         found = sorted(((key, value) for (where, key), value in self.data.items() if where == space), reverse=reverse)
         return iter([(key, value) for key, value in found if start <= key < end])
+
+    def pin(self) -> CopiedPin:
+        return CopiedPin(self.scan(Space.DATA, b"", b"\xff" * 4))
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if self.failure is not None:

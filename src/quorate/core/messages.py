@@ -63,6 +63,7 @@ from quorate.core.ranges import (
     WaitMs,
 )
 from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
+from quorate.core.snapshots import SNAPSHOT_ROWS_MAX
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
 from quorate.core.transaction_traces import Traces
 
@@ -875,6 +876,42 @@ class FeedReply(_Reply, frozen=True, tag=135):
     building: bool = False
 
 
+class SnapshotStep(_Message, frozen=True, tag=240):
+    """A stage of a snapshot (`core.snapshots`). From feature level 4."""
+
+    id: Count
+    snapshot: Count
+    stage: Small
+    bucket: BucketOrAll = b""
+    """To pin: the stored bucket."""
+    members: Numbers = []
+    """To resume: those that have paused."""
+
+
+class SnapshotReply(_Reply, frozen=True, tag=241):
+    done: bool = False
+    """By stage: no commit is in flight; the store is pinned; the pause has held."""
+    ring_version: Count = 0
+    abstains: Partitions = []
+    """The pin has no votes on these partitions of the bucket."""
+    abstains_elsewhere: Partitions = []
+    """The same of other buckets."""
+
+
+class SnapshotRead(_Message, frozen=True, tag=242):
+    """Read stored records or pages from a pin. From feature level 4."""
+
+    id: Count
+    snapshot: Count
+    spans: Annotated[list[tuple[Body, Body]], Meta(max_length=SNAPSHOT_ROWS_MAX)]
+    """(start, end), in ascending order."""
+
+
+class SnapshotRows(_Reply, frozen=True, tag=243):
+    rows: Annotated[list[tuple[Body, Body]], Meta(max_length=SNAPSHOT_ROWS_MAX)] = []
+    more: bool = False
+
+
 Message = (
     Write
     | PartialWrite
@@ -947,6 +984,10 @@ Message = (
     | CountReply
     | FeedAsk
     | FeedReply
+    | SnapshotStep
+    | SnapshotReply
+    | SnapshotRead
+    | SnapshotRows
     | IndexAsk
     | IndexReply
     | IndexProgressAsk

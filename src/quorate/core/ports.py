@@ -192,6 +192,16 @@ WriteOperation = tuple[Space, bytes, bytes | None]
 """(space, key, value); a value of None deletes the key."""
 
 
+class Pin(Protocol):
+    """`Space.DATA` as it was at one moment. It keeps that moment's memory and files until it is closed."""
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Pairs with start ≤ key < end, in key order. The next scan ends this one. May raise `StorageError`."""
+        ...
+
+    def close(self) -> None: ...
+
+
 class Engine(Protocol):
     """An ordered key-value store on this node's disk. Every method may raise `StorageError`.
 
@@ -212,6 +222,8 @@ class Engine(Protocol):
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Pairs with start ≤ key < end, in key order or `reverse`, as they were when the scan began."""
         ...
+
+    def pin(self) -> Pin: ...
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         """Apply all operations, or none, in order."""

@@ -7,7 +7,7 @@ the loop's thread, possibly before the call returns. No future and no task per r
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -52,6 +52,9 @@ from quorate.core.ring.ring import Ring
 from quorate.core.sums import counting_marks, resets_in, totals_in, without_marked
 from quorate.core.transactions import Transactions
 from quorate.core.users import PasswordHash, UserChange
+
+if TYPE_CHECKING:
+    from quorate.core.snapshots import Snapshots
 
 
 class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -312,6 +315,8 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """Without a cursor: begin after this key, which has a tag. It need not exist."""
     among: tuple[bytes, ...] = ()
     """With `ALL_BUCKETS`: only these names, or prefixes with a `*`. Replicas of other buckets may then be down."""
+    deleted: bool = False
+    """Of a `conflicts=none` bucket, without `values`: also list the keys that are deleted, and not yet collected."""
 
 
 class KeysPage(msgspec.Struct, frozen=True):
@@ -690,3 +695,6 @@ class Store(KeyStore, ClusterAdmin, Protocol):
 
     @property
     def indexes(self) -> Indexes: ...
+
+    @property
+    def snapshots(self) -> Snapshots: ...

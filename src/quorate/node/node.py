@@ -89,6 +89,7 @@ from quorate.node.storage.trees import Trees
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.committer import Committer
 from quorate.node.transactions.recovery import Recovery
+from quorate.node.transactions.snapshots import SnapshotService
 
 log = logging.getLogger(__name__)
 
@@ -490,6 +491,7 @@ class Node:
         self.backup_pause = BackupPause(self.ports, self.storage.registers)
         self._committer = Committer(self.coordinator, self.backup_pause)
         self.recovery = Recovery(self.coordinator, self.backup_pause)
+        self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
         self._make_bucket_generations()
         self._make_indexes()

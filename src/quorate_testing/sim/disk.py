@@ -28,6 +28,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 
+from quorate.adapters.storage.memory import CopiedPin
 from quorate.core.errors import DamagedBlock, StorageError
 from quorate.core.pages.page_set import ID_BYTES, PAGES
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
@@ -332,6 +333,9 @@ class SimEngine:
         else:
             block = None
         return self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+
+    def pin(self) -> CopiedPin:
+        return CopiedPin([*self.scan(Space.DATA, b"", PAGES), *self.scan(Space.DATA, PAGES, PAGES + b"\xff")])
 
     def _pairs(self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None) -> Iterator[tuple[bytes, bytes]]:
         for pair in pairs:

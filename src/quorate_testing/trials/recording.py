@@ -89,6 +89,7 @@ class RecordingEngine:
                 break
         self.get = engine.get
         self.scan = engine.scan
+        self.pin = engine.pin
         self.get_many = engine.get_many
         self.sync = engine.sync
         self.data_bytes = engine.data_bytes

@@ -11,13 +11,27 @@ ranges are one partition or less, and the plain copy cannot be wrong.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from quorate.adapters.storage.ordered_set import OrderedKeys
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Scheduler, Space, WriteOperation
 
 FRESH = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
+
+
+class CopiedPin:
+    """See `quorate.core.ports.Pin`. `pairs` are in key order."""
+
+    def __init__(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+        self._pairs = list(pairs)
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return iter(self._pairs[bisect_left(self._pairs, (start,)) : bisect_left(self._pairs, (end,))])
+
+    def close(self) -> None:
+        self._pairs = []
 
 
 class MemoryEngine:
@@ -48,6 +62,9 @@ class MemoryEngine:
         values = self._values[space]
         pairs = [(key, values[key]) for key in self._keys[space].between(start, end)]
         return self._pairs(pairs[::-1] if reverse else pairs)
+
+    def pin(self) -> CopiedPin:
+        return CopiedPin(self.scan(Space.DATA, b"", b"\xff" * 4))
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if not self._open:

@@ -45,6 +45,7 @@ from quorate.adapters.storage.rocksdb_options import (
     WRITE_BUFFER_BYTES_DEFAULT,
     purging,
 )
+from quorate.adapters.storage.rocksdb_pin import RocksDbPin
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
@@ -87,7 +88,7 @@ class RocksDbEngine:
         self._failure: StorageError | None = None
         self.damage = ""
         """The first damage that a read or a merge of tables has met."""
-        self._scans: WeakSet[RocksDbScan] = WeakSet()
+        self._scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
         self._free_measured = (float("-inf"), 1.0)
         self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
@@ -146,6 +147,16 @@ class RocksDbEngine:
             raise self._read_failed(error) from error
         self._scans.add(scan)
         return scan
+
+    def pin(self) -> RocksDbPin:
+        if self._closed:
+            self._refuse()
+        try:
+            pin = RocksDbPin(self._families[Space.DATA], self._read_failed)
+        except Exception as error:
+            raise self._read_failed(error) from error
+        self._scans.add(pin)
+        return pin
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if self._closed:

@@ -94,7 +94,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("kv.query", "kv.changes"), lambda arguments: arguments[1]),
     "kv.feed": Need.ACTION,
     "kv.transact": _transacting,
-    "kv.keys": lambda arguments: arguments[1],
+    **dict.fromkeys(("kv.keys", "kv.snapshot"), lambda arguments: arguments[1]),
     # Of all buckets, they go by the rights of the user themselves.
     "scan": _scanning,
     "keys": lambda arguments: KeyPattern(arguments[1]).bucket or Need.NOTHING,

@@ -33,6 +33,10 @@ class Patience:
         self._succeeded_at = time.monotonic()
         self.retries = 0
 
+    def succeeded(self) -> None:
+        """The job has made progress outside `call`."""
+        self._succeeded_at = time.monotonic()
+
     async def call(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """The result of `attempt`, which must be safe to repeat.
 
@@ -53,5 +57,5 @@ class Patience:
                 await asyncio.sleep(max(least_s, delay_s * (0.5 + random.random() / 2)))
                 delay_s = min(delay_s * 2, DELAY_MAX_S)
             else:
-                self._succeeded_at = time.monotonic()
+                self.succeeded()
                 return result

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from math import ceil
 from typing import Any
@@ -22,6 +23,8 @@ class ClusterAccess:
     """Enter it to connect, leave it to disconnect; raises `Unavailable` if no node answers."""
 
     def __init__(self, node: str, password: str | None, timeout_ms: float) -> None:
+        self._node = node
+        self.password = password
         self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context())
 
     async def __aenter__(self) -> ClusterAccess:
@@ -38,6 +41,16 @@ class ClusterAccess:
 
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
+
+    def addresses(self) -> list[str]:
+        """Those that were given, and then the members'."""
+        members = self.calls.member_addresses()
+        return list(dict.fromkeys([*[one.strip() for one in self._node.split(",")], *members]))
+
+    async def clocks(self, bucket: bytes, key: bytes) -> list[Any]:
+        """The version of a key at each replica."""
+        reply = await self.calls.execute(_command(b"KV.WHERE", bucket, key, bytes), bucket, None)
+        return sorted([sorted(one.get("clock", {}).items()) for one in json.loads(reply)["replicas"]])
 
     async def part(self, bucket: bytes, key: bytes, cursor: bytes) -> list[Any]:
         """See `exporter.ReadPart`."""

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -23,13 +24,14 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.import_export import dynamodb_rows
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import marked
-from quorate.cli.import_export.exporter import NO_SNAPSHOT, Exporter, can_split_transactions
+from quorate.cli.import_export.exporter import Exporter, can_split_transactions
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
 from quorate.cli.import_export.table_streams import renew_streams
+from quorate.cli.import_export.whole_export import WholeExport
 from quorate.cli.output.tables import progress_bar
 from quorate.core.errors import CallerError, Unavailable
 from quorate.core.plain_text import printable, printable_json
@@ -190,36 +192,46 @@ def _position(progress: Progress) -> str:
 )
 @click.argument("bucket")
 @click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
+@click.option(
+    "--accept-partial-transactions", "accepts_partial", is_flag=True,
+    help="Read a conflicts=none bucket key by key, without a snapshot. The export can contain a part of a transaction.",
+)  # fmt: skip
 @concurrency_option
 @patience_option
 @node_options
 def export_command(
-    bucket: str, file: Path | None, concurrency: int, patience_s: float, node: str, password: str | None, as_json: bool
+    bucket: str,
+    file: Path | None,
+    accepts_partial: bool,
+    concurrency: int,
+    patience_s: float,
+    node: str,
+    password: str | None,
+    as_json: bool,
 ) -> None:
     """Write every key of BUCKET, with its value or siblings, to FILE or stdout as JSON Lines.
 
-    FILE appears when it is complete. An export is not a snapshot: if clients write while it runs, it can contain a part
-    of a transaction. `quorate backup` keeps transactions whole.
+    FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
+    or none. For stdout, a conflicts=none bucket is first copied to the temporary folder (TMPDIR).
     """
-    name, warnings = bucket_bytes(bucket), list[str]()
-    warn = warnings.append if as_json else lambda text: click.echo(f"warning: {text}", err=True)
+    name, patience = bucket_bytes(bucket), Patience(patience_s)
+    access = partial(ClusterAccess, node, password, patience.attempt_ms)
     with _written(file) as out:
-        count = asyncio.run(_export(name, out, node, password, concurrency, Patience(patience_s), warn))
+        count = asyncio.run(_export(access, name, out, file is None, accepts_partial, concurrency, patience))
     if as_json:
-        document = {"bucket": bucket, "keys": count, **({"warnings": warnings} if warnings else {})}
-        click.echo(json.dumps(document), err=file is None)
+        click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
     else:
         click.echo(f"exported {count} keys", err=True)
 
 
 async def _export(
+    connect: Callable[[], ClusterAccess],
     name: bytes,
     out: BinaryIO,
-    node: str,
-    password: str | None,
+    is_stream: bool,
+    accepts_partial: bool,
     concurrency: int,
     patience: Patience,
-    warn: Callable[[str], None],
 ) -> int:
     terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
 
@@ -227,16 +239,46 @@ async def _export(
         if terminal:
             click.echo(f"\r{done} keys", nl=False, err=True)
 
-    async with ClusterAccess(node, password, patience.attempt_ms) as access:
+    def write(line: bytes) -> None:
+        out.write(printable_json(line.decode()).encode() if escapes else line)
+
+    async with connect() as access:
         source = access.bucket(name)
-        if can_split_transactions(await patience.call(source.properties)):
-            warn(NO_SNAPSHOT)
-        exporter = Exporter(source, patience, concurrency, on_page, partial(access.part, name))
-        async for line in exporter.lines():
-            out.write(printable_json(marked(line).decode()).encode() if escapes else marked(line))
+
+        async def must_be_whole() -> bool:
+            return not accepts_partial and can_split_transactions(await patience.call(source.properties))
+
+        if await must_be_whole():
+            with _spooled(write) if is_stream else contextlib.nullcontext(out) as file:
+                count = await WholeExport(access, name, file, patience, concurrency, on_page).run()
+        else:
+            exporter = Exporter(source, patience, concurrency, on_page, partial(access.part, name))
+            async for line in exporter.lines():
+                write(marked(line))
+            if await must_be_whole():
+                raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
+            count = exporter.keys
     if terminal:
         click.echo("\r", nl=False, err=True)
-    return exporter.keys
+    return count
+
+
+@contextlib.contextmanager
+def _spooled(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
+    """A temporary file, whose lines go to `write` once it is complete."""
+    with contextlib.ExitStack() as stack:
+        try:
+            file = stack.enter_context(tempfile.TemporaryFile())
+            yield file
+            file.seek(0)
+        except OSError as error:
+            with contextlib.suppress(OSError):  # It would try again to write what is buffered.
+                stack.close()
+            raise CallerError(
+                f"cannot write to the temporary folder: {reason(error)}. Set TMPDIR, or name a FILE"
+            ) from None
+        for line in file:
+            write(line)
 
 
 @contextlib.contextmanager

@@ -1,8 +1,6 @@
 """The export of a bucket: every key with its values, one JSON object a line (`export_format`).
 
-A value that is written while the export runs may be in it or not, so the export can have a part of a transaction.
-
-Rejected: a second pass that compares versions. It misses a key that exists only between the two listings.
+A value that is written while the export runs may be in it or not. `whole_export` keeps transactions whole.
 """
 
 from __future__ import annotations
@@ -20,10 +18,6 @@ from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 CONCURRENCY_DEFAULT = 64
-NO_SNAPSHOT = (
-    "an export is not a snapshot. If clients write to this conflicts=none bucket while it runs, it can contain a part "
-    "of a transaction. Stop them first, or use `quorate backup`, which keeps transactions whole"
-)
 
 ReadPart = Callable[[bytes, bytes], Awaitable[list[Any]]]
 """The reply to KV.GETPART for a key and a cursor."""
@@ -33,6 +27,17 @@ def can_split_transactions(properties: dict[str, Any]) -> bool:
     """True if transactions can write to a bucket with these properties, now or after the change in progress."""
     kinds = (properties["conflicts"], properties.get("becomes", {}).get("conflicts"))
     return "none" in kinds and not properties.get("read_only")
+
+
+async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]]]) -> AsyncIterator[bytes]:
+    """The lines of a collection that is too large for one. `read(cursor)` gives a part, as KV.GETPART does."""
+    cursor, members = b"", 0
+    while part := await read(cursor):
+        data, content_type, expires_ms, count, cursor = part
+        yield write_line(key, [Value(data, content_type.decode(), expires_ms, members)])
+        members += count
+        if not cursor:
+            return
 
 
 class Source(Protocol):
@@ -86,13 +91,9 @@ class Exporter:
             yield line
         if line is not None or self._read_part is None:
             return
-        name, cursor, members = key.encode("utf-8", "surrogateescape"), b"", 0
-        while part := await self._patience.call(partial(self._read_part, name, cursor)):
-            data, content_type, expires_ms, count, cursor = part
-            yield write_line(name, [Value(data, content_type.decode(), expires_ms, members)])
-            members += count
-            if not cursor:
-                return
+        name, read_part = key.encode("utf-8", "surrogateescape"), self._read_part
+        async for part in lines_in_parts(name, lambda cursor: self._patience.call(partial(read_part, name, cursor))):
+            yield part
 
     async def _keys(self) -> AsyncIterator[str]:
         cursor, count = "", 0

@@ -365,6 +365,10 @@ class AsyncCalls:
         """Of the cluster whose ring it has; empty before `start`."""
         return self._session.router.cluster_id or ""
 
+    def member_addresses(self) -> list[str]:
+        ring = self._session.router.ring
+        return [] if ring is None else [member.client_address for member in ring.members]
+
     async def close(self) -> None:
         """Close everything. Calls that are under way end as if their connections were lost."""
         ending = self._session_here().close()

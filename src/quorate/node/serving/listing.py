@@ -349,7 +349,7 @@ class Listing:
             # While the partition moves, a decision takes a majority of both sides, and only one side was asked.
             if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
                 candidates.append((partition, item.key, UNKNOWN_DIGEST))
-            elif item.live:
+            elif item.live or self._request.deleted:
                 candidates.append((partition, item.key, item.digest))
         return candidates
 
@@ -409,7 +409,7 @@ class Listing:
             left -= 1
             if isinstance(result, Failure):
                 failures.append(result)
-            elif result.found:
+            elif result.found or self._request.deleted:
                 found[key] = result if self._request.values else None
                 if self._request.values:
                     self._read_bytes += len(msgspec.msgpack.encode(result))

@@ -7,7 +7,8 @@ can resolve every intent by its primary. `quorate backup` takes all nodes throug
 2. `freeze`: the node accepts no change of an intent or mark, even from a member that the command could not reach.
 3. `end`, when all have made their copies.
 
-A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends.
+A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` use
+the same pause.
 """
 
 from __future__ import annotations
@@ -39,6 +40,14 @@ class BackupPause:
     @property
     def holds(self) -> bool:
         return self._lease is not None
+
+    @property
+    def is_drained(self) -> bool:
+        return not self._running
+
+    @property
+    def is_frozen(self) -> bool:
+        return self._registers.frozen
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run work that changes intents or marks, when there is no pause."""

@@ -29,6 +29,7 @@ ON_BUCKETS: list[Words] = [
     ("KV.CHANGES", "payroll"),
     ("KV.INDEX", "LIST", "payroll"),
     ("KV.KEYS", "payroll"),
+    ("KV.SNAPSHOT", "payroll", "OPEN"),
     ("KV.QUERY", "payroll", "salary"),
     ("KV.TRANSACT", "DEL", "carts:k", "IF", "payroll:k", ""),
     ("KEYS", "payroll:*"),

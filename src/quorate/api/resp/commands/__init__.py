@@ -33,6 +33,7 @@ from quorate.api.resp.commands import (
     scripts,
     secret,
     sets,
+    snapshots,
     sorted_algebra,
     sorted_ranges,
     sorted_sets,
@@ -46,6 +47,7 @@ from quorate.api.resp.commands import (
 _MODULES = (
     kv,
     parts,
+    snapshots,
     transact,
     strings,
     bitmaps,

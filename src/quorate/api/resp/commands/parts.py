@@ -20,11 +20,15 @@ from quorate.data.rights import Need, require
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:
     """KV.GETPART key [cursor] gives [value, content type, expiry, members, next cursor], or an empty array."""
     part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
+    return encoded_part(part, call.resp3)
+
+
+def encoded_part(part: typed_parts.Part | None, resp3: bool) -> bytes:
     if part is None:
         return replies.array([])
     value = part.value
     fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
-    return replies.encode(fields, call.resp3)
+    return replies.encode(fields, resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:

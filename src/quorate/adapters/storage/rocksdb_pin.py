@@ -1,0 +1,41 @@
+"""A RocksDB column family as it was at one moment: one iterator, which seeks for each scan.
+
+Rejected: RocksDB's snapshots, which keep less. The iterators that `rocksdict` makes of one show later writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from rocksdict import Rdict, RdictIter
+
+from quorate.core.errors import StorageError
+
+
+class RocksDbPin:
+    """See `quorate.core.ports.Pin`. Only this object refers to the iterator, which keeps the database open."""
+
+    def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError]) -> None:
+        self._iterator: RdictIter | None = family.iter()
+        self._failed = failed
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        self._open().seek(start)
+        while self._open().valid():
+            key = self._open().key()
+            if key >= end:
+                return
+            yield key, self._open().value()
+            self._open().next()
+        try:
+            self._open().status()
+        except Exception as error:
+            raise self._failed(error) from error
+
+    def close(self) -> None:
+        self._iterator = None
+
+    def _open(self) -> RdictIter:
+        if self._iterator is None:
+            raise StorageError("the snapshot or its store was closed")
+        return self._iterator

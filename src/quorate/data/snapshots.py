@@ -1,0 +1,93 @@
+"""Reads the values in a snapshot (`core.snapshots`), in the forms that `KV.GET` and `KV.GETPART` give them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar, cast
+
+from quorate.core import steps
+from quorate.core.errors import CallerError
+from quorate.core.limits import RANGE_BYTES_MAX
+from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
+from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_set import PageSet
+from quorate.core.record import Cells, Sibling
+from quorate.core.snapshots import Entry, Place, Snapshot
+from quorate.core.store import Failure, GetRequest, GetResult, KeyStore
+from quorate.data import paged_reads, typed_parts
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Session
+from quorate.data.typed_values import siblings_of
+
+T = TypeVar("T")
+
+Row = tuple[bytes, list[Sibling]]
+"""A key and its values. It has none if it must be read in parts."""
+
+
+async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place) -> tuple[list[Row], Place | None]:
+    """The next keys, perhaps none, and where to go on. None: these were the last."""
+    entries, reached = _checked(await snapshot.entries(start))
+    found: list[Row] = []
+    size_bytes = 0
+    for entry in entries:
+        if size_bytes >= RANGE_BYTES_MAX:
+            return found, (entry.partition, entry.key)
+        values = await _values(session, snapshot, bucket, entry)
+        found.append((entry.key, values))
+        size_bytes += sum([len(one.value) for one in values])
+        entry.pages.fetched.clear()
+    return found, reached
+
+
+async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
+    entry = _checked(await snapshot.entry(key[1]))
+    session = _reading(session, snapshot, entry)
+
+    def ahead(members: Members) -> Cells:
+        begin = members.index(cursor)
+        return members.slice(begin, min(len(members), begin + members.chunk_members()))
+
+    await paged_reads.look(session, key, entry.found, ahead)  # It fetches many pages with one request.
+    return await typed_parts.get(session, key, cursor)
+
+
+async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: Entry) -> list[Sibling]:
+    found = entry.found
+    if paged_reads.size_in_pages(found):
+        try:
+            found = await paged_reads.as_typed_value(_reading(session, snapshot, entry), (bucket, entry.key), found)
+        except CallerError as error:
+            if str(error) != TOO_LARGE_FOR_ONE_VALUE:
+                raise
+            return []
+    return siblings_of(found)
+
+
+class _OneKey:
+    """The part of a `KeyStore` that the readers of one collection use."""
+
+    def __init__(self, snapshot: Snapshot, entry: Entry) -> None:
+        self._snapshot = snapshot
+        self._entry = entry
+
+    def get(self, request: GetRequest, reply: Callable[[GetResult], None]) -> None:
+        reply(self._entry.found)
+
+    def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        return self._entry.pages
+
+    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        steps.run(self._snapshot.fetch_pages(missing), reply)
+
+
+def _reading(session: Session, snapshot: Snapshot, entry: Entry) -> Session:
+    session = session.fork()
+    session.store = cast(KeyStore, _OneKey(snapshot, entry))
+    return session
+
+
+def _checked(result: T | Failure) -> T:
+    if isinstance(result, Failure):
+        raise Failed(result)
+    return result

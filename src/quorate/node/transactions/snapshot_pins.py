@@ -1,0 +1,184 @@
+"""A member's side of a snapshot (`core.snapshots`): it pauses transactions, pins its store, and reads the pin."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.core.errors import StorageError
+from quorate.core.keyspace import storage_key
+from quorate.core.limits import BACKUP_PAUSE_LEASE_MS
+from quorate.core.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
+from quorate.core.ports import Pin
+from quorate.core.snapshots import (
+    CLOSE,
+    DRAIN,
+    FREEZE,
+    PIN,
+    RESUME,
+    SNAPSHOT_BYTES_MAX,
+    SNAPSHOT_LEASE_MS,
+    SNAPSHOT_ROWS_MAX,
+    SNAPSHOTS_MAX,
+)
+from quorate.node.peers.gather import Answers, GatherOperation
+from quorate.node.peers.steps import Wait
+from quorate.node.serving.coordinator import Coordinator
+from quorate.node.transactions.backup_pause import BackupPause
+
+_PAUSE_MS_MAX: Final = BACKUP_PAUSE_LEASE_MS - 1_000
+"""A pause ends before its lease could, so that it never ends that of a later backup."""
+
+Question = SnapshotStep | SnapshotRead
+
+
+class _Share:
+    """This member's part of one snapshot."""
+
+    def __init__(self, heard: dict[int, int], used_ms: float) -> None:
+        self.heard = heard
+        """Member → the frames that it had sent here when the pause began."""
+        self.used_ms = used_ms
+        self.paused = True
+        self.frozen = False
+        self.pin: Pin | None = None
+
+
+class SnapshotPins:
+    """One for each node."""
+
+    def __init__(self, coordinator: Coordinator, pause: BackupPause) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._pause = pause
+        self._shares: dict[int, _Share] = {}
+        dispatch = coordinator.peers.dispatch
+        dispatch.register(dict.fromkeys((SnapshotStep, SnapshotRead), self._on_question))
+        dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
+
+    def ask(self, members: list[int], question: Callable[[int, int], Question], timeout_ms: float) -> Wait[Answers]:
+        """Ask each member, which may be this one, `question(id, member)`."""
+        peers, own = self._coordinator.peers, self._ports.number
+
+        def start(resume: Callable[[Answers], None]) -> None:
+            found: list[Answers] = []
+
+            def on_answers(answers: Answers) -> None:
+                found.append(answers)
+                if len(found) == 2:
+                    resume(found[0] | found[1])
+
+            others = [member for member in members if member != own]
+            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), on_answers)
+            gather.send({member: question(gather.id, member) for member in others})
+            if own in members:
+                self._answer(question(gather.id, own), lambda reply: on_answers({own: reply}))
+            else:
+                on_answers({})
+
+        return Wait(start)
+
+    def _on_question(self, member: int, message: Question, age_ms: float) -> None:
+        self._answer(message, partial(self._ports.transport.send, member))
+
+    def _answer(self, message: Question, reply: Callable[[Message], object]) -> None:
+        share = self._shares.get(message.snapshot)
+        if share is not None:
+            share.used_ms = self._ports.clock.monotonic_ms()
+        if isinstance(message, SnapshotRead):
+            reply(_read(None if share is None else share.pin, message))
+        elif share is not None:
+            reply(self._step(share, message))
+        elif message.stage != DRAIN:
+            reply(SnapshotReply(message.id, Status.ABSENT))
+        elif len(self._shares) >= SNAPSHOTS_MAX:
+            reply(SnapshotReply(message.id, Status.OVERLOADED))
+        else:
+            self._begin(message.snapshot)
+            self._pause.drain(partial(self._on_drained, message.id, reply))
+
+    def _on_drained(self, question: int, reply: Callable[[Message], object], _: None) -> None:
+        reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
+
+    def _begin(self, number: int) -> None:
+        ports = self._ports
+        share = self._shares[number] = _Share(self._heard(), ports.clock.monotonic_ms())
+
+        def look() -> None:
+            self._resume(share)
+            if share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS:
+                ports.scheduler.call_later(_PAUSE_MS_MAX, look)
+            elif self._shares.get(number) is share:
+                self._close(number)
+
+        ports.scheduler.call_later(_PAUSE_MS_MAX, look)
+
+    def _step(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+        if message.stage == CLOSE:
+            self._close(message.snapshot)
+        elif message.stage == RESUME:
+            has_held = self._has_held(share, message.members)
+            self._resume(share)
+            return SnapshotReply(message.id, Status.OK, has_held)
+        elif message.stage == FREEZE and share.paused:
+            share.frozen = True
+            self._pause.freeze()
+        elif message.stage == PIN and share.paused and share.pin is None:
+            return self._pin(share, message)
+        return SnapshotReply(message.id, Status.OK)
+
+    def _pin(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+        coordinator = self._coordinator
+        view, storage = coordinator.view, coordinator.storage
+        storage.commits.flush()
+        if not view.serves or coordinator.fence.broken or storage.records.damage.lost_ranges:
+            return SnapshotReply(message.id, Status.NOT_READY)
+        try:
+            share.pin = self._ports.engine.pin()
+        except StorageError:
+            return SnapshotReply(message.id, Status.FENCED)
+        partitions = range(view.ring.partitions)
+        abstains = [one for one in partitions if storage.registers.abstains(storage_key(one, message.bucket, b""))]
+        elsewhere = sorted({*abstains, *coordinator.filling.partitions})
+        if storage.emptied.version or storage.withheld.given_up:
+            elsewhere = list(partitions)
+        return SnapshotReply(message.id, Status.OK, True, view.version, abstains, elsewhere)
+
+    def _heard(self) -> dict[int, int]:
+        return {member: self._ports.transport.exchanged(member)[1] for member in self._coordinator.view.other_numbers}
+
+    def _has_held(self, share: _Share, paused: list[int]) -> bool:
+        """False if a transaction may have gone on: here, or at a member that has not paused."""
+        if not (share.paused and self._pause.holds) or (share.frozen and not self._pause.is_frozen):
+            return False
+        return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())
+
+    def _resume(self, share: _Share) -> None:
+        if share.paused:
+            share.paused = False
+            self._pause.end()
+
+    def _close(self, number: int) -> None:
+        share = self._shares.pop(number)
+        self._resume(share)
+        if share.pin is not None:
+            share.pin.close()
+            share.pin = None
+
+
+def _read(pin: Pin | None, message: SnapshotRead) -> SnapshotRows:
+    if pin is None:
+        return SnapshotRows(message.id, Status.ABSENT)
+    rows: list[tuple[bytes, bytes]] = []
+    size_bytes = 0
+    try:
+        for start, end in message.spans:
+            for row in pin.scan(start, end):
+                rows.append(row)
+                size_bytes += len(row[0]) + len(row[1])
+                if len(rows) == SNAPSHOT_ROWS_MAX or size_bytes >= SNAPSHOT_BYTES_MAX:
+                    return SnapshotRows(message.id, Status.OK, rows, True)
+    except StorageError:
+        return SnapshotRows(message.id, Status.DAMAGED)
+    return SnapshotRows(message.id, Status.OK, rows)

@@ -1,0 +1,276 @@
+"""An export under load had the debit of a transfer without its credit."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+import pytest
+
+from quorate.core.messages import RegisterAccept, SnapshotStep
+from quorate.core.snapshots import PIN, SNAPSHOT_LEASE_MS, SNAPSHOT_ROWS_MAX, SNAPSHOTS_MAX
+from quorate.core.store import Admin, MembershipChange
+from quorate.core.transactions import APPLY, COMMIT
+from tests.unit.transaction_cluster import Client, TransactionCluster
+
+ACCOUNTS = [f"b:{number}" for number in range(24)]
+
+
+def opened(cluster: TransactionCluster, node: int, bucket: str = "b") -> int:
+    """As `quorate export` does, it asks again."""
+    for _ in range(100):
+        number = cluster.client(node).call("KV.SNAPSHOT", bucket, "OPEN")
+        if isinstance(number, int):
+            return number
+        cluster.world.run(100)
+    raise AssertionError(number)
+
+
+def pages(cluster: TransactionCluster, node: int, number: int, bucket: str = "b") -> Iterator[list[Any]]:
+    cursor = b""
+    while True:
+        reply = cluster.client(node).call("KV.SNAPSHOT", bucket, "READ", number, cursor)
+        assert isinstance(reply, list), reply
+        cursor, rows = reply
+        yield rows
+        if not cursor:
+            return
+
+
+def values(cluster: TransactionCluster, node: int, number: int = 0, bucket: str = "b") -> dict[bytes, bytes]:
+    number = number or opened(cluster, node, bucket)
+    rows = [row for page in pages(cluster, node, number, bucket) for row in page]
+    assert cluster.client(node).call("KV.SNAPSHOT", bucket, "CLOSE", number) == b"OK"
+    assert len({key for key, _ in rows}) == len(rows)
+    return {key: found[0][0] for key, found in rows}
+
+
+def pair(size: int = 3, **more: Any) -> TransactionCluster:
+    cluster = TransactionCluster(size, **more)
+    assert cluster.client(1).call("MSET", "b:x", 100, "b:y", 100, "c:y", 100) == b"OK"
+    cluster.world.run(2_000)
+    return cluster
+
+
+class Bank:
+    """Clients that transfer without a pause. One of them moves its money to a new key each time."""
+
+    def __init__(self, cluster: TransactionCluster, nodes: list[int], seed: int) -> None:
+        self._cluster = cluster
+        self._random = Random(seed)
+        self._moves = 0
+        self.commits = 0
+        self.errors: list[bytes] = []
+        words = [word for name in [*ACCOUNTS, "b:moving0"] for word in (name, 100)]
+        assert cluster.client(nodes[0]).call("MSET", *words) == b"OK"
+        for place, node in enumerate([*nodes, *nodes]):
+            self._send(cluster.client(node), place == 0)
+
+    def _send(self, client: Client, moves: bool) -> None:
+        if moves:
+            self._moves += 1
+            client.send(["RENAME", f"b:moving{self._moves - 1}", f"b:moving{self._moves}"])
+        else:
+            source, target = self._random.sample(ACCOUNTS, 2)
+            client.send_multi([("DECRBY", source, 7), ("INCRBY", target, 7)])
+        self._wait(client, moves)
+
+    def _wait(self, client: Client, moves: bool) -> None:
+        if not client.has_reply():
+            self._cluster.world.at(self._random.uniform(0.5, 4), lambda: self._wait(client, moves))
+            return
+        reply = client.reply()
+        if reply == b"OK" or isinstance(reply, list):
+            self.commits += 1
+        else:
+            self.errors.append(reply)
+        self._send(client, moves)
+
+
+@pytest.mark.parametrize("size, slow", [(3, 0), (3, 3), (5, 2)])
+def test_the_total_is_exact_under_load_and_no_client_fails(size: int, slow: int) -> None:
+    cluster = TransactionCluster(size)
+    cluster.delay_ms[slow] = 6
+    bank, seen = Bank(cluster, [1, 2, 3], size + slow), []
+    for turn in range(6):
+        cluster.world.run(30)
+        seen.append(values(cluster, 1 + turn % size))
+        assert sum(map(int, seen[-1].values())) == 2_500 and len(seen[-1]) == 25
+    assert seen[0] != seen[-1] and bank.commits > 20 and not bank.errors
+
+
+def test_the_total_is_exact_if_one_member_pins_late() -> None:
+    cluster = TransactionCluster(5)
+    transmit, bank = cluster.transmit, Bank(cluster, [1, 2, 3], 1)
+
+    def late(one: int, other: int, message: Any) -> None:
+        if other == 4 and isinstance(message, SnapshotStep) and message.stage == PIN:
+            cluster.world.at(100, lambda: transmit(one, other, message))
+        else:
+            transmit(one, other, message)
+
+    cluster.transmit = late  # type: ignore[method-assign,assignment]
+    assert {sum(map(int, values(cluster, 1).values())) for _ in range(3)} == {2_500} and not bank.errors
+
+
+def test_the_total_is_exact_while_a_member_joins() -> None:
+    cluster = TransactionCluster()
+    for key in ACCOUNTS:
+        cluster.client(1).call("SET", key, 100)
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    taken = []
+    while cluster.ring_now().transition is not None:
+        taken.append(opened(cluster, 2))
+        cluster.client(3).multi([("DECRBY", ACCOUNTS[len(taken)], 7), ("INCRBY", ACCOUNTS[0], 7)])
+        cluster.world.run(700)
+    cluster.world.run(5_000)
+    assert len(taken) > 1 and {sum(map(int, values(cluster, 2, one).values())) for one in taken} == {2_400}
+
+
+@pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
+def test_the_primary_decides_the_intents_of_a_dead_coordinator(action: int, moved: int) -> None:
+    """The primary is in another bucket than the intent."""
+    cluster = pair()
+    cluster.interrupt(1, action)
+    number = opened(cluster, 2, "c")
+    assert any(pending.intent for pending in cluster.pending())
+    cluster.world.run(25_000)
+    assert values(cluster, 2, number, "c") == {b"y": b"%d" % (100 + moved)}
+
+
+def test_a_committed_intent_is_applied_to_a_paged_collection() -> None:
+    cluster = pair()
+    cluster.client(1).call("SADD", "b:paged", *range(3_000))
+    cluster.interrupt(1, APPLY, [("SET", "b:a", 1), ("SREM", "b:paged", 7)])
+    found = values(cluster, 2)
+    assert any(pending.intent for pending in cluster.pending())
+    assert found[b"a"] == b"1" and found[b"paged"] == cluster.client(2).call("KV.GET", "b:paged")[1][0][0]
+    assert len(json.loads(found[b"paged"])) == 2_999
+
+
+def test_a_commit_that_outlasts_the_drain_cannot_go_on_between_the_pins() -> None:
+    cluster = pair()
+    kept = cluster.stop_before(1, APPLY)
+    cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
+    cluster.run_until(lambda: bool(kept))
+    client = cluster.client(2)
+    client.send(["KV.SNAPSHOT", "b", "OPEN"])
+    cluster.run_until(lambda: all(node.storage.registers.frozen for node in cluster.nodes.values()))
+    assert values(cluster, 2, client.reply()) == {b"x": b"97", b"y": b"103"}
+    assert not any(node.backup_pause.holds for node in cluster.nodes.values())
+
+
+def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile() -> None:
+    cluster = pair()
+    kept = cluster.stop_before(1, COMMIT)
+    cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
+    cluster.run_until(lambda: bool(kept))
+    transmit = cluster.transmit
+    cluster.transmit = lambda one, other, message: (  # type: ignore[method-assign]
+        None if isinstance(message, RegisterAccept) else transmit(one, other, message)
+    )
+    kept[0]()
+    cluster.world.run(5)
+    (alone,) = [
+        n for n, node in cluster.nodes.items() if any(one.marks for one in node.storage.registers.open.values())
+    ]
+    node = alone % 3 + 1
+    number = opened(cluster, node)
+    before = {key: found[0][0] for page in pages(cluster, node, number) for key, found in page}
+    cluster.kill(alone)
+    assert values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
+
+
+def test_it_is_refused_if_a_member_that_has_not_paused_reaches_another() -> None:
+    cluster = pair()
+    cluster.cut(1, 3)
+    cluster.delay_ms[1] = 20
+    client = cluster.client(1)
+    client.send(["KV.SNAPSHOT", "b", "OPEN"])
+    cluster.run_until(lambda: cluster.nodes[2].backup_pause.holds)
+    cluster.client(3).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
+    assert "could not be paused" in str(client.reply())
+    cluster.world.run(1_000)
+    assert values(cluster, 2) == {b"x": b"97", b"y": b"103"}
+
+
+def test_it_needs_a_majority_and_its_own_bucket() -> None:
+    cluster = pair()
+    number = opened(cluster, 1)
+    assert "no such snapshot" in str(cluster.client(1).call("KV.SNAPSHOT", "c", "READ", number))
+    cluster.kill(2)
+    assert values(cluster, 1) == {b"x": b"100", b"y": b"100"}
+    cluster.kill(3)
+    cluster.world.run(100)
+    for words in (["READ", number], ["OPEN"]):
+        assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", *words))
+
+
+def test_an_emptied_replica_does_not_count() -> None:
+    cluster = pair()
+    cluster.wipe(2)
+    cluster.kill(3)
+    cluster.come_back(2)
+    cluster.world.run(2_000)
+    assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "OPEN"))
+
+
+def test_a_pause_ends_if_the_node_that_began_it_dies() -> None:
+    cluster = pair()
+    cluster.client(1).send(["KV.SNAPSHOT", "b", "OPEN"])
+    cluster.run_until(lambda: cluster.nodes[2].backup_pause.holds)
+    cluster.kill(1)
+    cluster.run_until(lambda: not any(cluster.nodes[number].backup_pause.holds for number in (2, 3)))
+    assert isinstance(cluster.client(2).multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)]), list)
+
+
+def test_snapshots_are_bounded_and_last_only_while_they_are_read() -> None:
+    cluster = pair()
+    read, *others = [opened(cluster, 1 + place % 2) for place in range(SNAPSHOTS_MAX)]
+    assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "b", "OPEN"))
+    for _ in range(3):
+        next(pages(cluster, 1, read))
+        cluster.world.run(SNAPSHOT_LEASE_MS / 2)
+    assert "no such snapshot" in str(cluster.client(2).call("KV.SNAPSHOT", "b", "READ", others[0]))
+    assert values(cluster, 3) == values(cluster, 1, read)
+
+
+def test_values_are_those_of_a_get_at_that_moment() -> None:
+    cluster = TransactionCluster(5)
+    client = cluster.client(1)
+    many = [f"b:{{tag}}{number}" for number in range(SNAPSHOT_ROWS_MAX + 1)]
+    for key in many:
+        client.call("SET", key, 1)
+    client.call("SADD", "b:paged", *range(3_000))
+    client.call("HSET", "b:hash", "field", 1)
+    client.call("INCR", "b:counter")
+    client.call("SET", "b:lives", 1, "PX", 5_000)
+    client.call("SET", "b:expired", 1, "PX", 1)
+    client.call("DEL", many.pop())
+    names = ["b:paged", "b:hash", "b:counter", "b:lives", many[0]]
+    expected = {name[2:].encode(): client.call("KV.GET", name)[1][0] for name in names}
+    numbers = {node: opened(cluster, node) for node in cluster.nodes}
+    client.call("SREM", "b:paged", *range(2_000))
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
+    cluster.world.run(10_000)
+    for node, number in numbers.items():
+        found = dict([row for page in pages(cluster, node, number) for row in page])
+        assert len(found) == len(many) + 4
+        assert {key: found[key] for key in expected} == {key: [[*one[:2], one[3]]] for key, one in expected.items()}
+    part = cluster.client(2).call("KV.SNAPSHOT", "b", "PART", numbers[2], "paged", "")
+    assert len(json.loads(part[0])) == part[3] == 3_000
+
+
+@pytest.mark.parametrize("level, traced", [(1, [0, 0]), (2, [1, 1]), (3, [1, 0])])
+def test_earlier_levels_have_no_snapshots_but_report_traces(level: int, traced: list[int]) -> None:
+    cluster = pair(level=level)
+    client = cluster.client(1)
+    client.call("SET", "locks:a", 1)
+    client.call("DEL", "b:x")
+    assert client.call("KV.SNAPSHOT", "b", "OPEN") == 0
+    assert [client.call("KV.SNAPSHOT", bucket, "TRACED") for bucket in ("b", "locks")] == traced
+    assert sorted(client.call("KV.SNAPSHOT", "b", "KEYS")[1]) == [b"x", b"y"]
+    assert not any(isinstance(message, SnapshotStep) for _, _, message in cluster.sent)
