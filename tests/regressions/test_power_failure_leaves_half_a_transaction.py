@@ -87,7 +87,7 @@ class Story:
 
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "deliveries")}
         node.transactions()._coordinator = SimpleNamespace(put=put, **parts)
-        self.send(self.table.multi(self.transfer))
+        self.answers = self.send(self.table.multi(self.transfer))
         self.simulation.wait(lambda: bool(kept), "the step is never sent")
         return kept[0]
 
@@ -150,6 +150,17 @@ def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced()
     assert story.values() in ([0, 0], [-1, 1])
 
 
+def test_a_transaction_that_writes_one_key_keeps_its_hold_on_a_key_that_it_reads() -> None:
+    story = Story()
+    story.transfer = [("GET", story.other), ("INCR", story.primary)]
+    send_commit = story.transfer_until(COMMIT)
+    story.black_out(story.replicas(story.other))
+    opposite: list[Words] = [("GET", story.primary), ("INCR", story.other)]
+    assert story.ask(lambda: story.table.multi(opposite), min(story.replicas(story.other))) == ["0", 1]
+    send_commit()
+    assert story.reply(story.answers).value == ["1", 1]  # In no serial order would both read 0.
+
+
 def test_a_replica_that_missed_the_commit_syncs_the_write_that_brings_it() -> None:
     story = Story()
     first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).homes
@@ -167,9 +178,9 @@ def test_writes_of_one_key_wait_for_no_sync() -> None:
     story.ask(lambda: story.table.multi(story.transfer))
     story.pass_ms(100)  # The mark is still there.
     story.stall_syncs()
-    for key, read in ((story.primary, story.other), (story.other, story.primary)):
+    for key in (story.primary, story.other):
         assert story.succeeds(story.table.command("INCR", key))
-        assert story.succeeds(story.table.multi([("GET", read), ("INCR", key)]))
+        assert story.succeeds(story.table.multi([("GET", key), ("INCR", key)]))
     assert story.values() == [1, 3]
 
 

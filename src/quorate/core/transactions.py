@@ -69,13 +69,13 @@ def needs_sync(step: Step | None) -> bool:
     """True if a majority must have synced the register before this step is answered, whatever the `durability`.
 
     Other keys change because of the answer, and could keep that change through a power failure. `DISCARD` and `FORGET`
-    need no sync, because recovery repeats them. Neither does a transaction that writes one key.
+    need no sync, because recovery repeats them. Neither does the commit of a transaction that writes one key.
     """
     if step is None:
         return False
-    if step.action in (GUARD, COMMIT):
+    if step.action == COMMIT:
         return bool(step.keys)
-    return step.action in (PREPARE, CHECK, ABORT, CONCLUDE, APPLY)
+    return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE, APPLY)
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:

@@ -218,7 +218,7 @@ class RegisterStore:
 
     def syncs_copy(self, body: bytes) -> bool:
         """Must this copy from a repair, transfer or restore be synced? It may replace one that a transaction synced."""
-        return self.syncs_transactions and trace_in(body) != 0
+        return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
 
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
         """Call `callback(argument, durable)` when others may be shown what is held: now, unless it is `syncing`."""

@@ -208,7 +208,7 @@ class _Commit:
         """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""
         request = self._request
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
-        guard = replace(step, action=GUARD, keys=self.written[:1])
+        guard = replace(step, action=GUARD, keys=(self.intent.primary,))  # 0.4.0 syncs it only if it names a key.
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         puts += [
             PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()
