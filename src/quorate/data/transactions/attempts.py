@@ -36,11 +36,12 @@ _THRIFTY_RACES_MAX: Final = 2
 class Attempts:
     """`session` must be allowed to read and write all keys. Call `end` afterwards, also after a failure."""
 
-    def __init__(self, session: Session, began_ms: float, guesses: bool = False) -> None:
+    def __init__(self, session: Session, began_ms: float, guesses: bool = False, reserves: bool = True) -> None:
         self._session = session
         self._database = session.database
         self._began_ms = began_ms
         self._count = 0
+        self._reserves = reserves
         self._ticket = 0
         self._reserved: dict[Key, None] = {}
         self.transactions = session.database.store.transactions()
@@ -64,7 +65,7 @@ class Attempts:
         self._may_guess = self.has_guessed = False
 
     def take_ticket(self) -> None:
-        if self.transactions is not None and not self._ticket:
+        if self.transactions is not None and self._reserves and not self._ticket:
             began_ms = self._database.clock.wall_ms() - self._waited_ms()
             self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
 

@@ -2,41 +2,61 @@
 
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
-Where they cannot be atomic, they go key by key, and a failure after the first write is reported as unknown: at feature
-level 1, with a key of an always-writable bucket, and with more than `ATOMIC_COMMAND_KEYS_MAX` keys.
+A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It takes longer than other writers can wait, so it does
+not reserve them all, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`. A read or
+DEL goes key by key in both cases: programs rely on them at any size.
+
+All go key by key at feature level 1, and with a key of an always-writable bucket. A failure after the first write is
+then reported as unknown.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from quorate.core.changes import IF_UNCHANGED
-from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX
+from quorate.core import limits
+from quorate.core.changes import DELETE, IF_UNCHANGED
+from quorate.core.errors import CallerError
 from quorate.core.record import Context
 from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.core.users import EVERYTHING
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_lasting_kind, require_writable
+from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_writable
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
-from quorate.data.transactions.attempts import Attempts
+from quorate.data.transactions.attempts import CONTENDED, Attempts
 
 T = TypeVar("T")
+Take = Callable[[Key, GetResult], None]
+
+_CHECKS_MAX: Final = 3
+"""How often a large read checks its keys."""
+_LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
+"""After this time, a large DEL that loses a race goes key by key."""
+_LARGE_RETRY_MS: Final = 200
+"""The longest pause between two attempts at a large write."""
+_TOO_MANY_KEYS: Final = f"an MSET writes at most {limits.ISOLATED_KEYS_MAX} keys of conflicts=none buckets; use several"
 
 
-async def read_all(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:
+async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
     """Call `take` with what each key holds. After a retry, the last call for a key counts."""
     keys = list(dict.fromkeys(keys))
-    if not _can_be_atomic(session, keys):
+    if not _needs_transaction(session, keys) or len(keys) > limits.ISOLATED_KEYS_MAX:
 
         async def read_alone(key: Key) -> None:
             take(key, await session.get(key))
 
         await for_each(session, keys, read_alone)
-        return
+    elif _is_large(keys):
+        await _read_large(session, keys, take)
+    else:
+        await _read_together(session, keys, take)
+
+
+async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> None:
     seen: dict[Key, Context] = {}
 
     async def attempt(inner: Session, attempts: Attempts) -> bool | None:
@@ -51,43 +71,105 @@ async def read_all(session: Session, keys: Sequence[Key], take: Callable[[Key, G
     await _until_done(session, keys, Need.READ, attempt)
 
 
+async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None:
+    """Keys that keep changing are read together, between two equal reads of the others."""
+    seen: dict[Key, Context] = {}
+
+    async def has_changed(key: Key) -> bool:
+        found = await session.get(key)
+        before, seen[key] = seen.get(key), found.context
+        take(key, found)
+        return before is None or not is_same_version(found.context, before)
+
+    await for_each(session, keys, has_changed)
+    busy: list[Key] = []
+    for _ in range(_CHECKS_MAX):
+        if busy:
+            await _read_together(session, busy, take)
+        changes = dict(zip(keys, await for_each(session, keys, has_changed), strict=True))
+        changed = [key for key in keys if changes[key]]
+        if not changed:
+            return
+        if not _is_large(busy + changed):
+            busy, keys = busy + changed, [key for key in keys if not changes[key]]
+
+
 async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     """Do unconditional puts of different keys. If they are `DELETE` changes, returns how many keys existed."""
     keys = [(write.bucket, write.key) for write in writes]
-    if not _can_be_atomic(session, keys):
-        if 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX:
+    is_large_delete = _is_large(keys) and writes[0].changes == DELETE
+    if not _needs_transaction(session, keys):
+        if len(keys) > 1 and not is_large_delete:
             require_lasting_kind(session.store, keys)
-        if len(keys) > 1 and session.workspace is None:
-            require_writable(session.store, keys)
+    elif not is_large_delete:
+        if len(keys) > limits.ISOLATED_KEYS_MAX:
+            raise CallerError(_TOO_MANY_KEYS)
+        return await _write_together(session, keys, writes)
+    elif _fits_a_commit(session, keys):
+        existed = await session.outcome(_write_together(session, keys, writes, _LARGE_DELETE_MS))
+        if not isinstance(existed, Failure):
+            return existed
+        if existed.kind != "overloaded":
+            raise Failed(existed)
+    if len(keys) > 1 and session.workspace is None:
+        require_writable(session.store, keys)
 
-        async def write_alone(write: PutRequest) -> bool:
-            session.hold(-len(write.value))  # The put counts it from here on.
-            return (await session.put(write)).outcomes == (1,)
+    async def write_alone(write: PutRequest) -> bool:
+        session.hold(-len(write.value))  # The put counts it from here on.
+        return (await session.put(write)).outcomes == (1,)
 
-        return sum(await for_each(session, writes, write_alone))
-    primary = keys.index(min(keys))
+    return sum(await for_each(session, writes, write_alone))
+
+
+async def _write_together(session: Session, keys: list[Key], writes: Sequence[PutRequest], within_ms: int = 0) -> int:
+    """`within_ms`: no attempt begins later than this."""
+    primary, database = keys.index(min(keys)), session.database
+    ends_ms = database.clock.monotonic_ms() + within_ms
 
     async def attempt(inner: Session, attempts: Attempts) -> int | None:
+        nonlocal primary
+
         async def version(key: Key) -> tuple[Context, bool]:
             found = await attempts.read(key, len(keys))
             return found.context, found.found
 
+        if within_ms and database.clock.monotonic_ms() > ends_ms:
+            raise Failed(CONTENDED)
         # Only the primary needs a version. After a lost race, reading the others reserves them.
-        wanted = sorted(keys) if attempts.lost_races else [keys[primary]]
+        wanted = sorted(keys) if attempts.lost_races and not _is_large(keys) else [keys[primary]]
         context, existed = (await for_each(inner, wanted, version))[0]
         puts = list(writes)
         puts[primary] = replace(puts[primary], context=context, condition=IF_UNCHANGED)
         result = await attempts.write_all(puts, {})
-        return existed + result.outcomes.count((1,)) if result.done else None
+        if result.done:
+            return existed + result.outcomes.count((1,))
+        if _is_large(keys):
+            if keys[primary] in result.refused:  # Other clients may write it all the time.
+                primary = (primary + 1) % len(keys)
+            await inner.pause(database.random() * _LARGE_RETRY_MS)
+        return None
 
     existed = await _until_done(session, keys, Need.WRITE, attempt)
     session.has_written = True
     return existed
 
 
-def _can_be_atomic(session: Session, keys: Sequence[Key]) -> bool:
+def _needs_transaction(session: Session, keys: Sequence[Key]) -> bool:
     """Inside a transaction, going key by key is atomic already."""
-    return 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX and session.workspace is None and session.spans(keys)
+    return len(keys) > 1 and session.workspace is None and session.spans(keys)
+
+
+def _is_large(keys: Sequence[Key]) -> bool:
+    return len(keys) > limits.ATOMIC_COMMAND_KEYS_MAX
+
+
+def _fits_a_commit(session: Session, keys: Sequence[Key]) -> bool:
+    """False if a commit would be refused for its size, or because `conflicts` is being changed."""
+    if len(keys) > limits.ISOLATED_KEYS_MAX:
+        return False
+    if sum([len(bucket) + len(key) for bucket, key in keys]) > limits.COMMIT_NAMES_BYTES_MAX:
+        return False
+    return all(session.store.bucket_properties(bucket, True).serialised for bucket in dict(keys))
 
 
 async def _until_done(
@@ -97,7 +179,8 @@ async def _until_done(
         require(session.account, need, bucket)
     inner = session.fork()
     inner.account = EVERYTHING
-    attempts = Attempts(inner, session.database.clock.monotonic_ms(), guesses=need is Need.WRITE)
+    began_ms = session.database.clock.monotonic_ms()
+    attempts = Attempts(inner, began_ms, guesses=need is Need.WRITE, reserves=not _is_large(keys))
 
     async def repeat() -> T:
         while True:

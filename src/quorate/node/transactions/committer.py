@@ -34,14 +34,14 @@ from quorate.core.transactions import (
     Watch,
     primary_of,
 )
-from quorate.node.peers.steps import pause, run, together
+from quorate.node.peers.steps import pause, run
 from quorate.node.registers.watches import Watches
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.live_buckets import is_refusal
 from quorate.node.serving.tree_builder import TreeBuilder
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.guesses import guess
-from quorate.node.transactions.steps import Answer, ask_primary, send, send_to_all
+from quorate.node.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
 
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
@@ -195,6 +195,8 @@ class _Commit:
         assert primary.context is not None, "the primary was read"
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
+        if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
+            patience_ms = limits.COMMIT_MS_MAX  # Only a write that waits for it has a reason to abort it.
         ports = coordinator.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
         self.written = tuple([_name(write) for write in request.writes if write is not primary])
@@ -216,7 +218,7 @@ class _Commit:
         puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
-            answers = await together(send(self._coordinator, put) for put in chunk)
+            answers = await send_some(self._coordinator, chunk, at > 0)
             for put, answer in zip(chunk, answers, strict=True):
                 if isinstance(answer, Failure) or answer.done:
                     self.prepared.append(_name(put))

@@ -81,10 +81,8 @@ class Recovery:
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
-                writes = any(outcome.before is None for outcome in outcomes)
-                aborts = writes and self._is_overdue(
-                    intent, since_ms, min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
-                )
+                ends_ms = [one.ends_ms for one in met if one.outcome.before is None]
+                aborts = bool(ends_ms) and self._is_overdue(intent, since_ms, _wait_ms(intent, min(ends_ms) - since_ms))
                 verdict = await self._verdict(intent, ABORT if aborts else CHECK)
                 if verdict == OPEN:
                     for one, outcome in zip(met, outcomes, strict=True):
@@ -101,7 +99,7 @@ class Recovery:
         request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
         return Wait(lambda resume: self._coordinator.queues.do(key, request, 0, timeout_ms, resume))
 
-    def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: int) -> bool:
+    def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
         if not self._coordinator.peers.connected(intent.coordinator):
             return True
         return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
@@ -162,6 +160,14 @@ class Recovery:
 
     async def _send(self, key: bytes, step: Step) -> bool:
         return await send_to_all(self._coordinator, [_name(key)], step)
+
+
+def _wait_ms(intent: Intent, timeout_ms: float) -> float:
+    """How long a write waits for an open transaction. A large one must not make it time out."""
+    wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
+    if intent.patience_ms < limits.COMMIT_MS_MAX:
+        return wait_ms
+    return min(wait_ms, max(timeout_ms - limits.INTENT_PATIENCE_MS, limits.INTENT_PATIENCE_MS))
 
 
 def _resolution(intent: Intent, verdict: int) -> Step:

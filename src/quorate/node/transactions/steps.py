@@ -9,15 +9,30 @@ from quorate.core.limits import FAN_OUT_REQUESTS_MAX
 from quorate.core.record_types import Context, Intent, KeyName, Step
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.transactions import ABORTED, COMMITTED, OPEN
-from quorate.node.peers.steps import Wait, together
+from quorate.node.peers.steps import Wait, pause, together
 from quorate.node.serving.coordinator import Coordinator
 
 Answer = PutResult | Failure
 _VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
+_REPEATS_MAX: Final = 10
+_REPEAT_AFTER_MS: Final = 20
 
 
 def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
     return Wait(lambda resume: coordinator.put(request, resume))
+
+
+async def send_some(coordinator: Coordinator, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
+    """`insists`: repeat those that a busy node has refused. To begin a large transaction again would cost more."""
+    answers = await together(send(coordinator, request) for request in requests)
+    for _ in range(_REPEATS_MAX if insists else 0):
+        shed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and one.kind == "overloaded"]
+        if not shed:
+            break
+        await pause(coordinator.ports, _REPEAT_AFTER_MS)
+        for at, answer in zip(shed, await together(send(coordinator, requests[at]) for at in shed), strict=True):
+            answers[at] = answer
+    return answers
 
 
 async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
@@ -25,8 +40,8 @@ async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: S
     keys = [key for key in keys if coordinator.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
-        chunk = keys[at : at + FAN_OUT_REQUESTS_MAX]
-        answers = await together(send(coordinator, PutRequest(*key, timeout_ms=timeout_ms, step=step)) for key in chunk)
+        chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in keys[at : at + FAN_OUT_REQUESTS_MAX]]
+        answers = await send_some(coordinator, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
         all_done = all_done and not any(isinstance(answer, Failure) for answer in answers)
     return all_done
 

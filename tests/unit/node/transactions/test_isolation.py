@@ -174,7 +174,7 @@ def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatc
     assert client.call("EXISTS", *keys) == 0
 
 
-def test_commands_with_too_many_keys_for_a_transaction_keep_working(cluster: TransactionCluster) -> None:
+def test_commands_with_too_many_keys_to_reserve_keep_working(cluster: TransactionCluster) -> None:
     client, keys = cluster.client(1), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
     client.call("MSET", keys[0], 1, keys[-1], 2)
     assert client.call("MGET", *keys).count(None) == len(keys) - 2
