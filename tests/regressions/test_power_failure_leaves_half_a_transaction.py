@@ -15,6 +15,7 @@ from quorate.core.record_types import Pending
 from quorate.core.registers import pending_in
 from quorate.core.store import PutRequest
 from quorate.core.transactions import APPLY, COMMIT
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words
@@ -132,9 +133,25 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
     if moment == "resolving":  # For so long that the coordinator could remove the mark.
         story.stall_syncs(losing)
         send_resolution()
-        story.pass_ms(3_000)
+        story.pass_ms(FORGET_AFTER_MS + 2_000)
     story.black_out(losing, {*story.cluster.machines} - losing)
     assert story.values() == [-1, 1]
+
+
+@pytest.mark.parametrize("then", ["nothing", "the mark is removed", "the primary commits with another key"])
+def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
+    story = Story()
+    for _ in range(3):
+        story.ask(lambda: story.table.multi(story.transfer))
+    story.pass_ms(100)
+    losing = story.replicas(story.other)
+    if then == "the mark is removed":
+        story.simulation.wait(lambda: not leftovers(story.cluster), "the mark stays")
+    elif then != "nothing":
+        third = next(key for number in range(500) if not story.replicas(key := f"ledger:c{number}") & losing)
+        story.ask(lambda: story.table.multi([("SET", story.primary, "-3"), ("INCR", third)]))
+    story.black_out(losing, {*story.cluster.machines} - losing)
+    assert story.values() == [-3, 3]
 
 
 def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced() -> None:

@@ -98,7 +98,7 @@ class TransactionCluster(MembershipCluster):
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "deliveries")}
-        committer._coordinator = SimpleNamespace(put=put, **parts)
+        committer._coordinator = committer._marks._coordinator = SimpleNamespace(put=put, **parts)
 
     def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
         """Kill the coordinator of a transaction just before that step."""

@@ -75,7 +75,9 @@ def needs_sync(step: Step | None) -> bool:
         return False
     if step.action == COMMIT:
         return bool(step.keys)
-    return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE, APPLY)
+    if step.action == APPLY:
+        return not step.lease_ms  # With a lease, its sender sees to the sync before it removes the mark.
+    return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE)
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from quorate.core import limits
 from quorate.core.changes import IF_UNCHANGED, Outcomes, long_write_ms
 from quorate.core.keyspace import bucket_name
-from quorate.core.record_types import Context, Intent, KeyName, Step
+from quorate.core.record_types import CommitMark, Context, Intent, KeyName, Step
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
 from quorate.core.transactions import (
     ABORTED,
@@ -23,7 +23,6 @@ from quorate.core.transactions import (
     COMMITTED,
     CONCLUDE,
     DISCARD,
-    FORGET,
     GUARD,
     NO_VERSION,
     PREPARE,
@@ -41,12 +40,11 @@ from quorate.node.serving.live_buckets import is_refusal
 from quorate.node.serving.tree_builder import TreeBuilder
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.guesses import guess
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS, OwnMarks
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
 
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
-_FORGET_AFTER_MS: Final = 1_000
-"""Until then, the next commit at the same primary removes the mark without a write of its own."""
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """More than the node makes by itself while it forwards one put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
@@ -61,8 +59,7 @@ class Committer:
         self._guess = partial(guess, coordinator)
         self.watches = Watches(coordinator)
         self._builder = TreeBuilder(coordinator)
-        self._finished: dict[KeyName, list[int]] = {}
-        """Primary → the transactions whose marks are no longer needed."""
+        self._marks = OwnMarks(coordinator, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
@@ -130,13 +127,15 @@ class Committer:
         return int(4 * self._coordinator.peers.patience_ms(self._coordinator.view.other_numbers))
 
     async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
-        coordinator, intent = self._coordinator, commit.intent
+        coordinator, intent, marks = self._coordinator, commit.intent, self._marks
+        unsynced, syncs_later = marks.unsynced(intent.primary), False
         result = await commit.prepare()
         if result is None:
-            finished = self._finished.get(intent.primary, [])[: limits.COMMIT_MARKS_MAX]
+            finished = marks.removable(intent.primary, unsynced, commit.prepared)
             result = await commit.decide(tuple(finished))
-            if finished and isinstance(result, CommitResult) and result.done:
-                self._on_forgotten(intent.primary, finished)
+            if isinstance(result, CommitResult) and result.done:
+                mark = CommitMark(intent.transaction, commit.written)
+                syncs_later = marks.on_committed(intent.primary, mark, finished)
         if isinstance(result, Failure) and result.kind == "unknown":
             reply(result)  # `recovery` finishes it.
             return
@@ -149,37 +148,13 @@ class Committer:
             coordinator.ports.scheduler.call_soon(lambda: reply(result))
         timeout_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
         # Intents that write nothing are discarded, which takes no sync.
-        step = Step(APPLY if done and commit.written else DISCARD, intent.transaction)
+        action = APPLY if done and commit.written else DISCARD
+        step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(coordinator, commit.prepared, step, timeout_ms)
-        if done and resolved:
-            self._forget_later(intent)
+        if done and resolved and not syncs_later:
+            marks.on_finished(intent.primary, intent.transaction)
         if not replies_first:
             reply(result)
-
-    def _forget_later(self, intent: Intent) -> None:
-        primary = intent.primary
-        is_first = primary not in self._finished
-        waiting = self._finished.setdefault(primary, [])
-        if len(waiting) < limits.COMMIT_MARKS_MAX:
-            waiting.append(intent.transaction)
-
-        async def forget() -> None:
-            await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=tuple(waiting))))
-
-        def on_time() -> None:
-            if self._finished.get(primary) is waiting:
-                del self._finished[primary]
-                run(self._backup_pause.outside(forget), _ignore)
-
-        if is_first:
-            self._coordinator.ports.scheduler.call_later(_FORGET_AFTER_MS, on_time)
-
-    def _on_forgotten(self, primary: KeyName, transactions: list[int]) -> None:
-        """A commit has removed the marks of these transactions."""
-        waiting = self._finished.get(primary, [])
-        waiting[:] = [one for one in waiting if one not in transactions]
-        if not waiting:
-            self._finished.pop(primary, None)
 
 
 class _Commit:

@@ -15,6 +15,7 @@ from quorate.core.register_values import RegisterValue
 from quorate.core.registers import decode_register, senders_of
 from quorate.core.store import PutRequest
 from quorate.core.transactions import ABORTED, CHECK
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
@@ -30,8 +31,22 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes(level: int, reads
     cluster.world.run(100)
     sent = Counter(type(message) for _, _, message in cluster.sent)
     assert (sent[Read], sent[RegisterAsk], sent[RegisterAccept]) == (reads, 0, 3 * 2)
-    cluster.world.run(2_000)
+    cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
+
+
+def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keeps_one_mark() -> None:
+    cluster = TransactionCluster()
+    client = cluster.client(1)
+    client.multi(TRANSFER)
+    cluster.world.run(100)
+    cluster.sent.clear()
+    for _ in range(5):
+        client.multi(TRANSFER)
+        cluster.world.run(100)
+    synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, RegisterAccept))
+    assert synced == {True: 5 * 2 * 2, False: 5 * 2}
+    assert [len(pending.marks) for pending in cluster.pending()] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("command", ["LLEN", "LPOP"])

@@ -8,6 +8,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.core import limits
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.transaction_cluster import TRANSFER, Client, TransactionCluster
 
 
@@ -42,7 +43,7 @@ def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: Trans
     replies = rounds(cluster, 20, *[transfer] * 6, read, read_in_multi)
     assert {sum(int(value or 0) for value in pair) for found in replies for pair in found} == {0}
     assert sorted(pair[1] for found in replies[:6] for pair in found) == list(range(3, 363, 3))
-    cluster.world.run(2_000)
+    cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
     assert cluster.counter("transaction_commits") == 160 and cluster.counter("transaction_retries")
 
