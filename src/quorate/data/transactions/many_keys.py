@@ -2,9 +2,9 @@
 
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
-A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It takes longer than other writers can wait, so it does
-not reserve them all, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`. A read or
-DEL goes key by key in both cases: programs rely on them at any size.
+A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It outlasts the timeouts of other writers, so it avoids
+reserving them, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`: two that went key
+by key could both succeed, and leave a mixture. A read or DEL goes key by key: programs rely on them at any size.
 
 All go key by key at feature level 1, and with a key of an always-writable bucket. A failure after the first write is
 then reported as unknown.
@@ -12,7 +12,7 @@ then reported as unknown.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ _CHECKS_MAX: Final = 3
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """After this time, a large DEL that loses a race goes key by key."""
 _LARGE_RETRY_MS: Final = 200
-"""The longest pause between two attempts at a large write."""
+"""How long a large write watches for busy keys, or backs off at most."""
 _TOO_MANY_KEYS: Final = f"an MSET writes at most {limits.ISOLATED_KEYS_MAX} keys of conflicts=none buckets; use several"
 
 
@@ -65,8 +65,10 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
             seen[key] = found.context
             take(key, found)
 
+        if _is_large(keys):  # Its last attempt.
+            attempts.take_ticket()
         await for_each(inner, keys, read)
-        return await attempts.are_unchanged(seen) or None
+        return await attempts.are_unchanged(seen) or _is_large(keys) or None
 
     await _until_done(session, keys, Need.READ, attempt)
 
@@ -74,24 +76,33 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
 async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None:
     """Keys that keep changing are read together, between two equal reads of the others."""
     seen: dict[Key, Context] = {}
-
-    async def has_changed(key: Key) -> bool:
-        found = await session.get(key)
-        before, seen[key] = seen.get(key), found.context
-        take(key, found)
-        return before is None or not is_same_version(found.context, before)
-
-    await for_each(session, keys, has_changed)
-    busy: list[Key] = []
+    await _changed(session, keys, seen, take)
+    busy: dict[Key, None] = {}
     for _ in range(_CHECKS_MAX):
         if busy:
-            await _read_together(session, busy, take)
-        changes = dict(zip(keys, await for_each(session, keys, has_changed), strict=True))
-        changed = [key for key in keys if changes[key]]
+            await _read_together(session, list(busy), take)
+        changed = await _changed(session, [key for key in keys if key not in busy], seen, take)
         if not changed:
             return
-        if not _is_large(busy + changed):
-            busy, keys = busy + changed, [key for key in keys if not changes[key]]
+        busy.update(changed)
+        if _is_large(busy):
+            await _read_together(session, keys, take)
+            return
+
+
+async def _changed(session: Session, keys: Sequence[Key], seen: dict[Key, Context], take: Take) -> dict[Key, None]:
+    """Read the keys, and update their versions in `seen`. Returns those that had another version there."""
+    changed: dict[Key, None] = {}
+
+    async def read(key: Key) -> None:
+        found = await session.get(key)
+        if not is_same_version(found.context, seen.get(key, found.context)):
+            changed[key] = None
+        seen[key] = found.context
+        take(key, found)
+
+    await for_each(session, keys, read)
+    return changed
 
 
 async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
@@ -104,9 +115,9 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     elif not is_large_delete:
         if len(keys) > limits.ISOLATED_KEYS_MAX:
             raise CallerError(_TOO_MANY_KEYS)
-        return await _write_together(session, keys, writes)
+        return await _write_together(session, writes)
     elif _fits_a_commit(session, keys):
-        existed = await session.outcome(_write_together(session, keys, writes, _LARGE_DELETE_MS))
+        existed = await session.outcome(_write_together(session, writes, _LARGE_DELETE_MS))
         if not isinstance(existed, Failure):
             return existed
         if existed.kind != "overloaded":
@@ -121,31 +132,31 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     return sum(await for_each(session, writes, write_alone))
 
 
-async def _write_together(session: Session, keys: list[Key], writes: Sequence[PutRequest], within_ms: int = 0) -> int:
+async def _write_together(session: Session, writes: Sequence[PutRequest], within_ms: int = 0) -> int:
     """`within_ms`: no attempt begins later than this."""
-    primary, database = keys.index(min(keys)), session.database
+    by_key = {(write.bucket, write.key): write for write in writes}
+    keys = sorted(by_key)  # In the order of their intents. The first is the primary.
+    database = session.database
     ends_ms = database.clock.monotonic_ms() + within_ms
 
     async def attempt(inner: Session, attempts: Attempts) -> int | None:
-        nonlocal primary
-
         async def version(key: Key) -> tuple[Context, bool]:
             found = await attempts.read(key, len(keys))
             return found.context, found.found
 
-        if within_ms and database.clock.monotonic_ms() > ends_ms:
-            raise Failed(CONTENDED)
         # Only the primary needs a version. After a lost race, reading the others reserves them.
-        wanted = sorted(keys) if attempts.lost_races and not _is_large(keys) else [keys[primary]]
+        wanted = keys if attempts.lost_races and not _is_large(keys) else keys[:1]
         context, existed = (await for_each(inner, wanted, version))[0]
-        puts = list(writes)
-        puts[primary] = replace(puts[primary], context=context, condition=IF_UNCHANGED)
+        puts = [by_key[key] for key in keys]
+        puts[0] = replace(puts[0], context=context, condition=IF_UNCHANGED)
         result = await attempts.write_all(puts, {})
         if result.done:
             return existed + result.outcomes.count((1,))
-        if _is_large(keys):
-            if keys[primary] in result.refused:  # Other clients may write it all the time.
-                primary = (primary + 1) % len(keys)
+        if within_ms and database.clock.monotonic_ms() > ends_ms:
+            raise Failed(CONTENDED)
+        if _is_large(keys) and keys[0] in result.refused:
+            await _put_busy_last(inner, keys)
+        elif _is_large(keys):
             await inner.pause(database.random() * _LARGE_RETRY_MS)
         return None
 
@@ -154,12 +165,21 @@ async def _write_together(session: Session, keys: list[Key], writes: Sequence[Pu
     return existed
 
 
+async def _put_busy_last(session: Session, keys: list[Key]) -> None:
+    """Another writer has aborted the transaction. The later its key gets an intent, the shorter it has to wait."""
+    seen: dict[Key, Context] = {}
+    await _changed(session, keys, seen, lambda *_: None)
+    await session.pause(_LARGE_RETRY_MS)
+    busy = await _changed(session, keys, seen, lambda *_: None)
+    keys.sort(key=busy.__contains__)
+
+
 def _needs_transaction(session: Session, keys: Sequence[Key]) -> bool:
     """Inside a transaction, going key by key is atomic already."""
     return len(keys) > 1 and session.workspace is None and session.spans(keys)
 
 
-def _is_large(keys: Sequence[Key]) -> bool:
+def _is_large(keys: Collection[Key]) -> bool:
     return len(keys) > limits.ATOMIC_COMMAND_KEYS_MAX
 
 
@@ -179,8 +199,8 @@ async def _until_done(
         require(session.account, need, bucket)
     inner = session.fork()
     inner.account = EVERYTHING
-    began_ms = session.database.clock.monotonic_ms()
-    attempts = Attempts(inner, began_ms, guesses=need is Need.WRITE, reserves=not _is_large(keys))
+    began_ms, writes = session.database.clock.monotonic_ms(), need is Need.WRITE
+    attempts = Attempts(inner, began_ms, guesses=writes, reserves=not (writes and _is_large(keys)))
 
     async def repeat() -> T:
         while True:

@@ -190,7 +190,8 @@ class _Commit:
         puts += [
             PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()
         ]
-        puts.sort(key=_name)
+        if any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
+            puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
             answers = await send_some(self._coordinator, chunk, at > 0)

@@ -28,12 +28,11 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
     return TransactionCluster()
 
 
-def overwrite_before_commits(cluster: TransactionCluster, keys: list[str]) -> None:
-    """Node 1 loses each race in which one of these keys is the primary."""
+def lose_every_race(cluster: TransactionCluster) -> None:
     put = cluster.nodes[1].put
 
     def send(request: PutRequest, reply: Any) -> None:
-        if request.step is not None and request.step.action == COMMIT and f"b:{request.key.decode()}" in keys:
+        if request.step is not None and request.step.action == COMMIT:
             put(PutRequest(request.bucket, request.key, b"other"), lambda _: put(request, reply))
         else:
             put(request, reply)
@@ -67,27 +66,33 @@ def test_a_read_is_of_one_moment_although_a_few_keys_keep_changing(cluster: Tran
     assert {sum(map(int, values)) for values in read} == {0}
 
 
-def test_a_busy_primary_is_replaced(cluster: TransactionCluster) -> None:
-    overwrite_before_commits(cluster, KEYS[:1])
-    assert cluster.client(1).call(*mset("new")) == b"OK"
-    assert set(cluster.client(2).call("MGET", *KEYS)) == {b"new"}
+@pytest.mark.parametrize("busy", [0, 1])
+def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: TransactionCluster, busy: int) -> None:
+    put, scheduler = cluster.nodes[1].put, cluster.ports[1]
+
+    def send(request: PutRequest, reply: Any) -> None:
+        """The first group of intents takes longer than a put may wait."""
+        is_slow = request.step is not None and request.step.action == PREPARE and request.key == b"30"
+        put(request, (lambda answer: scheduler.call_later(1_200, lambda: reply(answer))) if is_slow else reply)
+
+    cluster.send_steps_by(1, send)
+    client, other, keys = cluster.client(1), cluster.client(2), TOO_MANY[:-1]
+    client.send(mset("new", keys))
+    while not client.has_reply():
+        assert other.call("SET", keys[busy], "other") == b"OK"
+        cluster.world.run(50)
+    assert client.reply() == b"OK"
+    assert set(other.call("MGET", *keys[2:])) == {b"new"}
 
 
 def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
-    overwrite_before_commits(cluster, KEYS)
+    lose_every_race(cluster)
     assert str(client.call(*mset("new"))).startswith("OVERLOADED")
     assert b"new" not in client.call("MGET", *KEYS)
     assert client.call("DEL", *KEYS) == len(KEYS)
     assert client.call("EXISTS", *KEYS) == 0
-
-
-def test_a_write_of_one_key_does_not_time_out_behind_a_slow_one(cluster: TransactionCluster) -> None:
-    kept = cluster.stop_before(1, COMMIT)
-    cluster.client(1).send(mset("new"))
-    cluster.run_until(lambda: bool(kept))
-    assert cluster.client(2).call("SET", KEYS[5], "other") == b"OK"
 
 
 def test_a_step_that_a_busy_node_refuses_is_repeated(cluster: TransactionCluster) -> None:
