@@ -13,6 +13,7 @@ from quorate.core.ports import Space
 from quorate.core.registers import pending_in
 from quorate.core.store import NO_REMEDY, Admin, Failure, MembershipChange, Remedy
 from quorate.node.storage import traced_buckets
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.cluster_client import server_of
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
@@ -47,7 +48,7 @@ class Cluster(MembershipCluster):
 
     def transfer(self, target: str = "b:y") -> None:
         assert isinstance(Client(self, 1).multi([("DECRBY", "b:x", 30), ("INCRBY", target, 30)]), list)
-        self.world.run(2_000)
+        self.world.run(FORGET_AFTER_MS + 1_000)
 
     def tear(self, lost: Sequence[int] = EU, target: str = "b:y", arrives: str = "b:x") -> None:
         """Only the members `lost` see a transfer. The others then get a later version of one key, and no hint."""

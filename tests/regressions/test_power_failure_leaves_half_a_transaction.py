@@ -138,15 +138,16 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
     assert story.values() == [-1, 1]
 
 
-@pytest.mark.parametrize("then", ["nothing", "the mark is removed", "the primary commits with another key"])
+@pytest.mark.parametrize("then", ["nothing", "the mark is due", "the primary commits with another key"])
 def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
     story = Story()
     for _ in range(3):
         story.ask(lambda: story.table.multi(story.transfer))
     story.pass_ms(100)
     losing = story.replicas(story.other)
-    if then == "the mark is removed":
-        story.simulation.wait(lambda: not leftovers(story.cluster), "the mark stays")
+    if then == "the mark is due":
+        story.stall_syncs(losing)
+        story.pass_ms(FORGET_AFTER_MS + 2_000)
     elif then != "nothing":
         third = next(key for number in range(500) if not story.replicas(key := f"ledger:c{number}") & losing)
         story.ask(lambda: story.table.multi([("SET", story.primary, "-3"), ("INCR", third)]))
