@@ -68,8 +68,9 @@ _REQUESTS: Final = (
      f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "
      f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}."),
     ("Replies of an isolated transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
-    ("Keys of an atomic `MSET`, `DEL` or read", f"{limits.ATOMIC_COMMAND_KEYS_MAX:,}",
-     "Outside a transaction. With more, the command goes key by key."),
+    ("Keys of an atomic `MSET`, `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
+     f"With more, `MSET` is refused, and the others go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, "
+     "contention can have the same effect."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),

@@ -110,7 +110,7 @@ COURTESY_KEYS_MAX: Final = 10_000
 ISOLATED_KEYS_MAX: Final = 10_000
 """Keys that one transaction or script uses."""
 ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
-"""Outside a transaction, an MGET, EXISTS, MSET or DEL with more keys than this goes key by key."""
+"""An MGET, EXISTS, MSET or DEL with more keys gives way to other writers (`data.transactions.many_keys`)."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX
 """The replies of one transaction, which are held until it commits."""
 TURN_LEASE_MS: Final = 100

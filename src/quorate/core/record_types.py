@@ -286,10 +286,11 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
-    """The written keys other than the primary: for the mark. A `GUARD` has only the first."""
+    """The written keys other than the primary: for the mark. A `GUARD` names the primary."""
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
     """The transactions whose marks are to be removed."""
     lease_ms: WaitMs = 0
+    """Of a turn. In an `APPLY`: its sender sees to the sync after about this time."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

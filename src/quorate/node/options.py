@@ -41,7 +41,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     accept_partial_transactions: bool = False
     """If this node was given up, it hands over all its registers (`node.storage.withheld`)."""
     sync_transactions: bool = True
-    """Sync the steps of transactions that write several keys, whatever the `durability` of their buckets."""
+    """Sync the steps of transactions that use several keys, whatever the `durability` of their buckets."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS
     """How long after its proof a collection waits: longer than a message may be under way (see
     `core.tombstone_collection`)."""

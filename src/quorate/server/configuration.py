@@ -147,7 +147,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Share of its time that a node with clients gives to joins, refills and restores, from 5 to 100. A node without
     clients gives all of it."""
     sync_transactions: bool = True
-    """Sync the steps of transactions that write several keys, so that a power failure leaves none of them in part. Turn
+    """Sync the steps of transactions that use several keys, so that a power failure leaves none of them in part. Turn
     it off only if a majority of a key's replicas cannot lose power together. `durability=fsync` syncs in any case."""
     cache_bytes_max: int = 0
     """Limit of the caches, in bytes. With several workers, the limit of each. Default: 1/24 of the memory, from 96 to
