@@ -128,6 +128,7 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
     def restored(key: bytes, body: bytes, body_of: Any, pages: Any = None) -> Any:
         return genuine(key, body, lambda name: None, pages)
 
+    patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a committed intent.
     genuine = patches.replace(intents, "restored", restored)
 
 
