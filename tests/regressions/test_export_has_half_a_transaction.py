@@ -13,6 +13,7 @@ from quorate.core.messages import RegisterAccept, SnapshotStep
 from quorate.core.snapshots import PIN, SNAPSHOT_LEASE_MS, SNAPSHOT_ROWS_MAX, SNAPSHOTS_MAX
 from quorate.core.store import Admin, MembershipChange
 from quorate.core.transactions import APPLY, COMMIT
+from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
 ACCOUNTS = [f"b:{number}" for number in range(24)]
@@ -50,7 +51,7 @@ def values(cluster: TransactionCluster, node: int, number: int = 0, bucket: str 
 def pair(size: int = 3, **more: Any) -> TransactionCluster:
     cluster = TransactionCluster(size, **more)
     assert cluster.client(1).call("MSET", "b:x", 100, "b:y", 100, "c:y", 100) == b"OK"
-    cluster.world.run(2_000)
+    cluster.world.run(FORGET_AFTER_MS + 1_000)
     return cluster
 
 
