@@ -21,11 +21,13 @@ from msgspec import Meta
 
 from quorate.core.bucket_generations import FREED_TOGETHER_MAX
 from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
+from quorate.core.changes import Outcomes
 from quorate.core.indexes.declarations import INDEXES_MAX
 from quorate.core.indexes.feeds import FeedEntry, Position
 from quorate.core.indexes.queries import Entry, Place, Span
 from quorate.core.limits import (
     BLOCK_RECORDS_MAX,
+    CHANGES_WAITING_MAX,
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
     HOLDS_ENTRIES_MAX,
@@ -64,7 +66,7 @@ from quorate.core.ranges import (
 )
 from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
 from quorate.core.snapshots import SNAPSHOT_ROWS_MAX
-from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
+from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult, Taker
 from quorate.core.transaction_traces import Traces
 
 
@@ -670,6 +672,19 @@ class TurnReply(_Reply, frozen=True, tag=222):
     digest: Hash = 0
 
 
+class TakeNotice(_Message, frozen=True, tag=228):
+    """What the receiver's requests are about to take. With the id 0, it is not answered. From feature level 4."""
+
+    id: Count
+    takes: Annotated[list[tuple[Taker, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
+
+
+class TakeNoticeReply(_Message, frozen=True, tag=229):
+    id: Count
+    noted: Annotated[list[Taker], Meta(max_length=CHANGES_WAITING_MAX)]
+    """The other requests have ended, and must take nothing."""
+
+
 class Stopping(_Message, frozen=True, tag=62):
     """The sender is about to close its connections: send it no new requests. From feature level 3."""
 
@@ -969,6 +984,8 @@ Message = (
     | TurnAsk
     | TurnEnd
     | TurnReply
+    | TakeNotice
+    | TakeNoticeReply
     | Stopping
     | DroppedAsk
     | DroppedReply

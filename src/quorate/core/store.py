@@ -40,7 +40,7 @@ from quorate.core.indexes.feeds import FeedList, FeedRequest
 from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.core.key_counts import CountRequest
 from quorate.core.keyspace import check_bucket_name
-from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
+from quorate.core.limits import CHANGES_MAX, CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
 from quorate.core.merged_backups import Source
 from quorate.core.pages.layout import hidden_before
 from quorate.core.pages.missing import PagesMissing
@@ -84,6 +84,14 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """At the first attempt."""
     attempt: Count = 0
     """How many earlier attempts may have been done."""
+
+
+class Taker(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies a pop or GETDEL at the node that its client has asked (`node.serving.takers`)."""
+
+    member: Number
+    incarnation: Count
+    number: Count
 
 
 class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -133,6 +141,8 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     keeps_lifetime: bool = False
     """With a context, from feature level 3: the lifetime is the one that was read, and concurrent changes of it apply
     (`core.kept_lifetimes`)."""
+    taker: Taker | None = None
+    """It must learn what the request takes before that is stored. From feature level 4."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -286,6 +296,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     missing: Annotated[list[Text], Meta(max_length=MEMBERS_MAX)] = []
     """Names of the replicas that did not answer."""
     retry_after_ms: Count = 0
+    taken: Annotated[tuple[Body, ...], Meta(max_length=2 * CHANGES_MAX)] = ()
+    """What a pop or GETDEL may have removed. Only the client's node sets it (`node.serving.takers`)."""
 
 
 OTHER_SEGMENT: Final = "the key to begin after is in another segment"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
+from urllib.parse import quote_from_bytes
 
 import msgspec
 
@@ -179,4 +180,11 @@ def failure(result: Failure) -> bytes:
         case "overloaded":
             return error("OVERLOADED", f"retry-after-ms={result.retry_after_ms} {message}")
         case "unknown":
-            return error("UNKNOWN", message)
+            return _with_taken(error("UNKNOWN", message), result.taken)
+
+
+def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
+    """The data is never shortened: this may be its only copy."""
+    if not taken:
+        return line
+    return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())

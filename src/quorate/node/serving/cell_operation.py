@@ -9,7 +9,8 @@ and DEL at the first replica: replicas that know more report it when they store 
 it (`core.causality.missed_writes`).
 
 A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
-can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then.
+can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then. A
+pop or GETDEL is stored only when its client's node knows what it takes (`takers`).
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -47,6 +48,7 @@ from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
+from quorate.node.serving.takers import NO_TAKER, Notices
 from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.records import Previous
@@ -74,6 +76,7 @@ class CellOperation:
         "_held",
         "_key",
         "_lasting",
+        "_notices",
         "_pages",
         "_push",
         "_read_failure",
@@ -112,6 +115,7 @@ class CellOperation:
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._rehearsals = 0
         self._turn: Turn | None = None
+        self._notices: Notices | None = None
         self._lasting = -1
         """The digest of a record that W nodes hold."""
 
@@ -163,6 +167,9 @@ class CellOperation:
         except (StorageError, CallerError) as error:
             self._on_error(error)
             return
+        if self._notices is not None and self._notices.are_due:
+            self._notices.send(-(-self._left_ms() // 2), self._on_notices)
+            return
         if record is None:
             if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
                 self._fail(failure)
@@ -175,6 +182,17 @@ class CellOperation:
                 self._answer(PutResult(written_context(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _on_notices(self, refused: list[WaitingRequest]) -> None:
+        if not refused or self._go_on_without(refused, self._coordinator.load.put_failed(NO_TAKER)):
+            self.start()
+
+    def _awaits_notices(self) -> bool:
+        if self._notices is None:
+            if all(one.request.taker is None for one in self._requests):
+                return False
+            self._notices = Notices(self._coordinator)
+        return not self._notices.allow(self._requests)
 
     def _awaits_turn(self) -> bool:
         """True if the turn is taken first, or again. The operation then starts again."""
@@ -358,7 +376,7 @@ class CellOperation:
         return () if stored is None or stored[0] != previous_digest else edits_between(stored[2], body)
 
     def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
-        """The record to store, and its marker. None: nothing has changed, or the replies need a read first.
+        """The record to store, and its marker. None: nothing has changed, or a read or notices must come first.
 
         Raises `Overloaded`.
         """
@@ -376,6 +394,8 @@ class CellOperation:
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
+            return None, marker
+        if self._awaits_notices():
             return None, marker
         record = self._with_stored_pages(whole.result())
         if completes and not any_refused:

@@ -61,6 +61,7 @@ from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.rehearsals import select
+from quorate.node.serving.takers import TAKERS_LEVEL, Takers
 from quorate.node.serving.turns import Turns
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
 from quorate.node.serving.write_holds import WriteHolds
@@ -188,6 +189,7 @@ class Coordinator:
         self.turns = Turns(self)
         self.claims = Claims(self)
         self._takes = Takes(self)
+        self.takers = Takers(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -240,7 +242,7 @@ class Coordinator:
 
     def _begin_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         if self.view.bucket_of(key).serialised:
-            admitted = self.gate.admit(key, requests)
+            admitted = self.gate.admit(key, self._without_takers(requests))
             if admitted:
                 RegisterOperation(self, key, admitted, done).start()
             else:
@@ -255,6 +257,16 @@ class Coordinator:
             CellOperation(self, key, changes, done).start()
         else:
             done(key)
+
+    def _without_takers(self, requests: list[WaitingRequest]) -> list[WaitingRequest]:
+        """Refuse pops that began in an always-writable bucket. A register would send their takers no notice."""
+        others: list[WaitingRequest] = []
+        for one in requests:
+            if type(one.request) is PutRequest and one.request.taker is not None:
+                one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
+            else:
+                others.append(one)
+        return others
 
     def _forward_get(
         self,
@@ -332,6 +344,7 @@ class Coordinator:
         partition, placement = self.place(bucket, name, key)
         if changes and not remaining_ms:
             timeout_ms += 0 if request.timeout_ms else first_region_ms(self, request, placement)
+            request, reply = self._with_taker(request, reply, bucket)
             reply = self.claims.following_up(request, timeout_ms, reply)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (
@@ -345,6 +358,12 @@ class Coordinator:
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
+
+    def _with_taker(self, request: PutRequest, reply: PutReply, bucket: BucketView) -> tuple[PutRequest, PutReply]:
+        """A request that is repeated here keeps its taker."""
+        if takes_data(request.changes) and not (bucket.serialised or request.taker) and self.view.level >= TAKERS_LEVEL:
+            return self.takers.open(request, reply)
+        return request, reply
 
     def _is_for_another(self, request: PutRequest, placement: Placement) -> bool:
         """True if another replica puts the writes of this key in order."""

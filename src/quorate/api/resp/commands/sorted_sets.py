@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
@@ -16,6 +18,7 @@ from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
 from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX
 from quorate.data import slices
+from quorate.data.failures import Failed
 from quorate.data.keys import require_lasting_kind
 from quorate.data.types import sorted_sets
 
@@ -115,7 +118,13 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
     if not is_whole and 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX:
         require_lasting_kind(call.store, keys)
     for part in [keys] if is_whole else [[key] for key in keys]:
-        if taken := await pops.from_first(call, part, SORTED_SET, end == b"MAX", count):
+        try:
+            taken = await pops.from_first(call, part, SORTED_SET, end == b"MAX", count)
+        except Failed as error:
+            if not error.failure.taken:
+                raise
+            raise Failed(replace(error.failure, taken=(names[keys.index(part[0])], *error.failure.taken))) from error
+        if taken:
             return replies.array([replies.bulk(names[keys.index(taken.key)]), scores.pairs(taken.entries, call.resp3)])
         await call.pause()  # There may be many keys, and the store may answer each immediately.
     return replies.null_array(call.resp3)
