@@ -28,6 +28,7 @@ T = TypeVar("T", bound=PutResult | CommitResult)
 CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
 _ATTEMPTS_MIN: Final = 3
 """Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
+_LEASE_MS_PER_KEY_MAX: Final = 30
 _TICKET_RANDOM_BITS: Final = 20
 _THRIFTY_RACES_MAX: Final = 2
 """After so many lost races, a transaction reserves all its keys, and no longer guesses."""
@@ -85,14 +86,20 @@ class Attempts:
         guesses = self._may_guess and is_thrifty
         if transactions is not None and self._ticket and (is_contended or not is_thrifty):
             self._reserved[key] = None
-            lease_ms = limits.TURN_LEASE_MS + among + self._waited_ms() // 2
             found = await steps.Wait[GetResult | None](
-                partial(transactions.reserve, key, self._ticket, lease_ms, guesses)
+                partial(transactions.reserve, key, self._ticket, self._lease_ms(among), guesses)
             )
         elif transactions is not None and guesses:
             found = transactions.guess(key)
         self.has_guessed = self.has_guessed or (guesses and found is not None)
         return found or await self._session.get(key)
+
+    def _lease_ms(self, among: int) -> int:
+        """A large transaction may need as long as it has taken so far. With less, rivals would stop each other."""
+        least_ms = limits.TURN_LEASE_MS + among
+        if among <= limits.FAN_OUT_REQUESTS_MAX:
+            return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
+        return min(least_ms + self._waited_ms(), among * _LEASE_MS_PER_KEY_MAX, limits.COMMIT_MS_MAX)
 
     async def confirm(self, seen: Mapping[Key, Context]) -> bool:
         """True if a majority has each of these versions."""

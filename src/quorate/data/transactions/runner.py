@@ -35,6 +35,9 @@ _KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
 """Older reads are repeated: their keys may well have changed, and their reservations need renewing."""
 _FREE_RUNS_MAX: Final = 12
 """So many runs that only find more keys do not count as attempts."""
+_DECLARED_RACES_MAX: Final = 3
+"""Until it has lost so many races, a large script reserves only its declared keys, which usually guard the others."""
+_GET_REPEATS_MAX: Final = 20
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -245,7 +248,10 @@ class _Batch:
         """Add the keys that `reads` lacks."""
 
         async def read(key: Key) -> GetResult:
-            found = await self._attempts.read(key, len(self._keys), self._is_contended(key))
+            if key in unreserved:
+                found = await self._get_patiently(key)
+            else:
+                found = await self._attempts.read(key, len(self._keys), self._is_contended(key))
             self._hold(size_of(found))
             if self._held_bytes > limits.COMMAND_BYTES_MAX:
                 raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
@@ -254,8 +260,22 @@ class _Batch:
         if not reads:
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
+        is_large = len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
+        spares = is_large and self._attempts.lost_races < _DECLARED_RACES_MAX
+        unreserved = set(self._keys[len(self._locked) :] if spares else ())
         keys = [key for key in self._keys if key not in reads]
         reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
+
+    async def _get_patiently(self, key: Key) -> GetResult:
+        """Repeat a get that a busy node has refused. To begin a large script again would cost more."""
+        for _ in range(_GET_REPEATS_MAX):
+            try:
+                return await self._session.get(key)
+            except Failed as error:
+                if error.failure.kind != "overloaded":
+                    raise
+                await self._session.pause(error.failure.retry_after_ms)
+        return await self._session.get(key)
 
     async def _run_with_pages(self, reads: dict[Key, GetResult]) -> tuple[Workspace, list[Any]]:
         """Run the bodies on what was read, and again whenever they lack pages that this node has to fetch."""

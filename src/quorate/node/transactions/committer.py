@@ -84,8 +84,9 @@ class Committer:
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
-        step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), limits.INTENT_WAIT_MS_MAX))
-        request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * limits.INTENT_WAIT_MS_MAX, step=step)
+        most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
+        step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
+        request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * most_ms, step=step)
         self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
@@ -194,7 +195,8 @@ class _Commit:
             puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
-            answers = await send_some(self._coordinator, chunk, at > 0)
+            insists = at > 0 or (request.ticket > 0 and len(puts) > len(chunk))
+            answers = await send_some(self._coordinator, chunk, insists)
             for put, answer in zip(chunk, answers, strict=True):
                 if isinstance(answer, Failure) or answer.done:
                     self.prepared.append(_name(put))

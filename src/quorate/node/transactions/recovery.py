@@ -17,9 +17,21 @@ from quorate.core.intents import Blocked
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record_types import CommitMark, Intent, KeyName, Pending, Step
 from quorate.core.store import PutRequest
-from quorate.core.transactions import ABORT, ABORTED, APPLY, CHECK, COMMITTED, DISCARD, FORGET, NO_VERSION, OPEN
+from quorate.core.transactions import (
+    ABORT,
+    ABORTED,
+    APPLY,
+    CHECK,
+    COMMITTED,
+    DISCARD,
+    FORGET,
+    NO_VERSION,
+    OPEN,
+    RESERVE,
+)
 from quorate.node.peers.steps import Wait, pause, run, together
 from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.steps import ask_primary, send_to_all
 
@@ -81,8 +93,8 @@ class Recovery:
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
-                ends_ms = [one.ends_ms for one in met if one.outcome.before is None]
-                aborts = bool(ends_ms) and self._is_overdue(intent, since_ms, _wait_ms(intent, min(ends_ms) - since_ms))
+                waits_ms = [_wait_ms(intent, one, since_ms) for one in met if one.outcome.before is None]
+                aborts = bool(waits_ms) and self._is_overdue(intent, since_ms, min(waits_ms))
                 verdict = await self._verdict(intent, ABORT if aborts else CHECK)
                 if verdict == OPEN:
                     for one, outcome in zip(met, outcomes, strict=True):
@@ -162,8 +174,11 @@ class Recovery:
         return await send_to_all(self._coordinator, [_name(key)], step)
 
 
-def _wait_ms(intent: Intent, timeout_ms: float) -> float:
+def _wait_ms(intent: Intent, write: WaitingRequest, since_ms: float) -> float:
     """How long a write waits for an open transaction. A large one must not make it time out."""
+    step, timeout_ms = write.request.step if isinstance(write.request, PutRequest) else None, write.ends_ms - since_ms
+    if step is not None and step.action == RESERVE and intent.patience_ms > limits.ISOLATED_MS_MAX:
+        return intent.patience_ms  # It has tried for long. If a rival aborted it, both might never finish.
     wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
     if intent.patience_ms < limits.COMMIT_MS_MAX:
         return wait_ms

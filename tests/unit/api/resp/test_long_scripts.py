@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.scripting import sandbox
+from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import Scripts
 from quorate.core import limits
 from tests.unit.isolated_sessions import Client, Clients
@@ -62,6 +63,21 @@ def test_many_due_jobs_are_promoted_once(nodes: int) -> None:
     assert sorted(int(message) for _, _, message in subscriber.replies()) == [0, 150]
     assert answer(workers[0], "LRANGE", "waiting", 0, -1) == [b"%d" % job for job in reversed(range(150))]
     assert [answer(workers[1], "HGET", f"job:{job}", "promoted") for job in (0, 75, 149)] == [b"1"] * 3
+
+
+@pytest.mark.slow
+def test_slow_rivals_do_not_stop_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each run and each commit takes longer than the reservation of a small transaction lasts."""
+    clients = Clients(3)
+    workers = [clients.client(node) for node in (1, 2, 3)]
+    delay(workers[0], 300)
+    pause = ScriptCalls.pause
+    monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 15))
+    monkeypatch.setattr(clients.cluster, "one_way_ms", lambda sender, target: 100)
+    for worker in workers:
+        worker.send(("EVAL", PROMOTE, 2, "delayed", "waiting"))
+    clients.cluster.world.run(60_000)
+    assert sorted(map(str, [found for worker in workers for found in worker.replies()])) == ["0", "0", "300"]
 
 
 @pytest.mark.parametrize("nodes", [1, 5])
