@@ -26,6 +26,7 @@ from quorate.core.pages.long_edits import LongEdit
 from quorate.core.pages.long_writes import adapts, rehearsing
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.pages.merge import Merge, merging, synced
+from quorate.core.pages.page_log import entry_of, pages_in
 from quorate.core.pages.page_set import LEAF, PageSet, Row
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import Selection, selected, selecting
@@ -77,10 +78,13 @@ def test_single_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout:
         time = rng.randrange(times)
         new = None if model and rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
         model = {key: one for key, one in {**model, key: new}.items() if one is not None}
-        pages = PageSet(b"", stored.find, lambda page: stored.made[page][1])
+        pages = PageSet(b"", stored.find, lambda page: stored.made[page].encoded)
         root = tree.edited(pages, root, {key: new}, fanout)
         assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
-        stored.made.update({page: pages.made[page] for page in pages.made_below([root])})
+        ids = pages.made_below([root])
+        entry = entry_of(ids, [pages.made[page] for page in ids])
+        assert pages_in(entry, lambda page: stored.made[page].encoded) == {one: pages.made[one].encoded for one in ids}
+        stored.made.update({page: pages.made[page] for page in ids})
         assert not root or pages_below(stored, root) <= set(stored.made)
 
 
@@ -90,14 +94,19 @@ def test_several_edits_before_a_commit_store_all_pages_of_the_kept_trees(fanout:
     keys = [b"%02d" % number for number in range(60)]
     root = tree.edited(first, tree.EMPTY, {key: row(key, b"") for key in keys}, fanout)
     stored = {page: first.get(page) for page in pages_below(first, root)}
+    encoded = {page: first.made[page].encoded for page in stored}
     for _ in range(150):
-        pages, roots = PageSet(b"", stored.get), [root]
+        pages, roots = PageSet(b"", stored.get, encoded.get), [root]
         for _ in range(rng.randrange(1, 8)):  # Few keys and values, so that pages come back.
             edits = {key: rng.choice([None, row(key, b""), row(key, b"v")]) for key in rng.sample(keys[::5], 2)}
             roots.append(tree.edited(pages, rng.choice(roots[-2:]), edits, fanout))
         root, shown = roots[-1], rng.choice(roots)
         needed, new = pages_below(pages, root) | pages_below(pages, shown), pages.made_below([root, shown])
         assert needed - stored.keys() <= set(new) <= needed
+        bases = {page: encoded[page] for source in pages.sources for page in pages_below(pages, source)}
+        built = pages_in(entry_of(new, [pages.made[page] for page in new]), bases.get)
+        assert built == {page: pages.made[page].encoded for page in new}
+        encoded |= built
         stored = {page: pages.get(page) for page in pages_below(pages, root)}
 
 

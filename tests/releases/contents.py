@@ -13,6 +13,7 @@ from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
 from tests.releases.installed import CURRENT, Release
 from tests.releases.level_2_contents import Level2Contents
 from tests.releases.level_3_contents import Level3Contents
+from tests.releases.level_4_contents import Level4Contents
 
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
@@ -53,6 +54,7 @@ class Contents:
         level = nodes.level(release)
         self._level_2 = Level2Contents(nodes, release) if level >= 2 else None
         self._level_3 = Level3Contents(nodes, release) if level >= 3 else None
+        self._level_4 = Level4Contents(nodes) if level >= 4 else None
 
     @staticmethod
     def configure(nodes: Deployment, release: Release) -> None:
@@ -87,6 +89,8 @@ class Contents:
             self._level_2.check(nodes, node)
         if self._level_3 is not None:
             self._level_3.check(nodes, node)
+        if self._level_4 is not None:
+            self._level_4.check(nodes, node)
 
     def check_backup(self, nodes: Deployment, folder: Path) -> None:
         """`nodes` are a new cluster, which stays empty."""

@@ -38,6 +38,12 @@ PAGE_FANOUT: Final = 32
 PAGE_BYTES_MAX: Final = 32 * MIB
 PAGE_CACHE_BYTES: Final = 8 * MIB
 """Of encoded pages. Decoded, they take about five times as much."""
+PAGE_LOGS_BYTES_MAX: Final = 32 * MIB
+"""Of the logs of busy collections (`core.pages.page_log`) in memory. Above this, pages are stored at once."""
+PAGE_ENTRY_BYTES_MAX: Final = 64 * KIB
+"""Of one write in such a log."""
+PAGE_ENTRIES_WAITING_MAX: Final = 256
+"""Entries of peers that wait for a fetch of earlier pages. Above this, the oldest is dropped."""
 PAGES_KEPT_MS: Final = 5_000
 """How long replaced pages stay at least, for readers and messages that name them."""
 PAGES_STAGED_MS: Final = 300_000

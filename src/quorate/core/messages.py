@@ -35,6 +35,7 @@ from quorate.core.limits import (
     LIST_PAGE_KEYS_MAX,
     MEMBERS_MAX,
     MIB,
+    PAGE_ENTRY_BYTES_MAX,
     PAGES_ASKED_MAX,
     PAGES_PUSHED_MAX,
     SLOTS,
@@ -717,6 +718,8 @@ class PagesPush(_Message, frozen=True, tag=70):
     sources: Annotated[list[PageId], Meta(max_length=PAGES_PUSHED_MAX)]
     """The roots of the trees that have all other pages of the record."""
     pages: Annotated[list[Body], Meta(max_length=PAGES_PUSHED_MAX)]
+    entry: Annotated[bytes, Meta(max_length=PAGE_ENTRY_BYTES_MAX)] = b""
+    """Their patches, in place of `pages` (`core.pages.page_log`). From feature level 4."""
 
 
 class PagesAsk(_Message, frozen=True, tag=71):

@@ -30,6 +30,7 @@ from typing import Final, Literal
 
 from quorate.adapters.storage.memory import CopiedPin
 from quorate.core.errors import DamagedBlock, StorageError
+from quorate.core.pages.page_log import LOGS, pages_in
 from quorate.core.pages.page_set import ID_BYTES, PAGES
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.loop import Process, VirtualLoop
@@ -347,9 +348,11 @@ class SimEngine:
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
         if any(key.startswith(PAGES) for _, key, _ in batch):
-            self._disk.written_pages.update(
-                {key[-ID_BYTES:]: page for _, key, page in batch if page and key.startswith(PAGES)}
-            )
+            for _, key, value in batch:
+                if value and key.startswith(LOGS):
+                    self._disk.written_pages.update(pages_in(value, self._disk.written_pages.get))
+                elif value and key.startswith(PAGES):
+                    self._disk.written_pages[key[-ID_BYTES:]] = value
             batch = [(_kept_in(space, key), key, value) for space, key, value in batch]
         try:
             self._disk.attempt(batch)

@@ -45,7 +45,7 @@ def with_pages(pages: PageSet, body: bytes) -> Iterator[bytes]:
 
     def below(roots: list[bytes]) -> Iterator[bytes]:
         for root in roots:
-            encoded = pages.made[pages.add(255 - root[0], pages.get(root))[1]][1]
+            encoded = pages.made[pages.add(255 - root[0], pages.get(root))[1]].encoded
             yield from below(children_in(encoded))
             yield encoded
 

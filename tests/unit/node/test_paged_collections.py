@@ -270,7 +270,7 @@ def test_pages_move_with_their_record_and_leave_with_it(conflicts: Conflicts):
 
 @both_kinds
 def test_replaced_pages_are_removed(conflicts: Conflicts):
-    cluster = cluster_of(conflicts)
+    cluster = cluster_of(conflicts, level=3)  # From level 4, most of them are never stored (`test_page_logs`).
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *fields(range(30), "v" * 200))
     needed = len(pages_of(cluster, 1))

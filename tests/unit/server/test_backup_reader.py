@@ -17,13 +17,16 @@ from quorate.core.buckets import BucketTable
 from quorate.core.envelope import digest_of, pack
 from quorate.core.hints import Hint, hint_key, pack_hint
 from quorate.core.keyspace import storage_key
+from quorate.core.pages.layout import unpaged
 from quorate.core.ports import Space
-from quorate.core.record import Record, Sibling, encode_record
+from quorate.core.record import Record, Sibling, decode_record, encode_record
 from quorate.core.transaction_traces import ANY, Traces
 from quorate.server.backups import verification
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import read_records
+from tests.unit.node.test_page_logs import busy_hash, entries_of
+from tests.unit.node.test_paged_collections import pages_of
 from tests.unit.server.test_backup_parts import IDS, Node, metadata
 
 A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
@@ -74,6 +77,19 @@ def test_a_hint_may_be_the_only_copy(nodes: list[Node], bucket: bytes) -> None:
     if bucket:
         del expected[C]
     assert read(nodes, bucket) == (expected, 0)
+
+
+def test_logged_pages_are_built(nodes: list[Node]) -> None:
+    cluster, (first, *_) = busy_hash("siblings")
+    assert entries_of(cluster, first)
+    key, disk = cluster.nodes[first].pages(b"b", b"k").key, cluster.engines[first].data
+    nodes[0].engine.write([(Space.DATA, one, disk[Space.DATA, one]) for one in pages_of(cluster, first)])
+    nodes[0].back_up(IDS[0])
+    record = decode_record(cluster.bodies(b"k")[0])
+    reader = BackupReader(chosen_backup(nodes[0].folder, None), b"")
+    cells = unpaged(reader._stored_pages.of(key), record).cells
+    reader.close()
+    assert [cell.value for cell in cells[1:]] == [b"logged"] * 40 + [b"v"] * 160
 
 
 def flip(table: Path, place: float) -> None:

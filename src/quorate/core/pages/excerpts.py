@@ -58,8 +58,8 @@ def _is_large(change: Change) -> bool:
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
     """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
     count = len(pages.made) - known
-    for _, encoded, _ in islice(reversed(pages.made.values()), count) if known else pages.made.values():
-        if len(encoded) > PAGE_BYTES_MAX:
+    for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
+        if len(made.encoded) > PAGE_BYTES_MAX:
             raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
 
 

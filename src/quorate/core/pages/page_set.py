@@ -20,8 +20,8 @@ Row = tuple[bytes, bytes, int, int, int]
 """(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
 that child's last key, the number of leaf rows below it, and their range of HLC times."""
 Rows = list[Row]
-Made = tuple[Rows, bytes, list[bytes] | None]
-"""A new page, decoded and encoded, and its children that are not in stored trees. None: any child may be new."""
+Edit = tuple[int, int, bytes]
+"""Where a part of an encoded page begins and ends, and the bytes that replace it."""
 Selected = tuple[Cell, Cell | None]
 """The cells that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
 Selections = dict[tuple[bytes, Hashable], Selected]
@@ -33,11 +33,27 @@ LEAF: Final = 255
 """The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
 
 _BYTES: Final = [bytes([number]) for number in range(256)]
-_FEW_ROWS: Final = 8
-"""To encode so many costs less than to splice one in."""
+_EDITS_MAX: Final = 8
+"""Of one patch."""
+_NO_EDITS: Final[list[Edit]] = []
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
+
+
+class Made:
+    """A new page."""
+
+    __slots__ = ("base", "children", "edits", "encoded", "rows")
+
+    def __init__(self, rows: Rows, encoded: bytes) -> None:
+        self.rows = rows
+        self.encoded = encoded
+        self.children: list[bytes] | None = None
+        """Those that are not in stored trees. None: any child may be new."""
+        self.base = b""
+        """The page of a stored tree that `edits` turn into this one; empty: there is none."""
+        self.edits = _NO_EDITS
 
 
 def id_of(encoded: bytes) -> bytes:
@@ -67,8 +83,8 @@ def children_in(encoded: bytes) -> list[bytes]:
     return children
 
 
-def spliced(encoded: bytes, rows: Rows, place: int, new: Rows) -> bytes | None:
-    """The encoded page of `rows`, with `new` in place of the row at `place`. None: that is not found.
+def _edits_of(encoded: bytes, rows: Rows, place: int, new: Rows) -> list[Edit] | None:
+    """What puts `new` in place of the row at `place` in the encoded page of `rows`. None: that row is not found.
 
     Encoding all rows again would take several times as long, because they lie scattered in memory.
     """
@@ -78,10 +94,15 @@ def spliced(encoded: bytes, rows: Rows, place: int, new: Rows) -> bytes | None:
     if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:  # A key or a value may look like a row.
         return None
     if len(new) == 1:
-        return b"".join([encoded[:at], _encode(new[0]), encoded[end:]])
-    head = _array_header(len(rows))
-    parts = [encoded[:2], _array_header(len(rows) - 1 + len(new)), encoded[2 + len(head) : at]]
-    return b"".join([*parts, *[_encode(row) for row in new], encoded[end:]])
+        return [(at, end, _encode(new[0]))]
+    head_end, head = 2 + len(_array_header(len(rows))), _array_header(len(rows) - 1 + len(new))
+    return [(at, end, b"".join([_encode(row) for row in new])), (2, head_end, head)]
+
+
+def patched(encoded: bytes, edits: list[Edit]) -> bytes:
+    for begin, end, new in edits:
+        encoded = b"".join([encoded[:begin], new, encoded[end:]])
+    return encoded
 
 
 def _array_header(count: int) -> bytes:
@@ -95,12 +116,17 @@ def _nothing(page: bytes) -> None:
     return None
 
 
+def _ignore(key: bytes, root: bytes) -> None:
+    pass
+
+
 class PageSet:
     """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
 
     __slots__ = (
         "_cached",
         "_load",
+        "_on_read",
         "backlog",
         "fetched",
         "fetched_bytes",
@@ -121,12 +147,14 @@ class PageSet:
         key: bytes = b"",
         load: Callable[[bytes], Rows | None] = _nothing,
         cached: Callable[[bytes], bytes | None] = _nothing,
+        on_read: Callable[[bytes, bytes], None] = _ignore,
     ) -> None:
-        """`cached` gives an encoded page if that costs nothing."""
+        """`cached` gives an encoded page if that costs nothing. `on_read(key, root)`: one of `roots` is in use."""
         self.key = key
         """The storage key."""
         self._load = load
         self._cached = cached
+        self._on_read = on_read
         self.made: dict[bytes, Made] = {}
         """By id."""
         self.replaced: list[bytes] = []
@@ -152,7 +180,11 @@ class PageSet:
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
-        return made[0] if made is not None else self.fetched.get(page) or self._load(page)
+        if made is not None:
+            return made.rows
+        if self.roots and page in self.roots:
+            self._on_read(self.key, page)
+        return (self.fetched.get(page) if self.fetched else None) or self._load(page)
 
     def get(self, page: bytes) -> Rows:
         rows = self.find(page)
@@ -170,36 +202,37 @@ class PageSet:
 
     def add(self, level: int, rows: Rows) -> Row:
         """Make a page. Returns the row that names it in its parent."""
-        return row_of(self.make(level, rows), rows)
+        return row_of(self.make(Made(rows, _encode((level, rows)))), rows)
 
-    def make(self, level: int, rows: Rows, encoded: bytes | None = None, children: list[bytes] | None = None) -> bytes:
-        """The same. Returns its id. `encoded` and `children`: as in `Made`, if the caller has them."""
-        encoded = encoded or _encode((level, rows))
-        page = id_of(encoded)
-        self.made[page] = (rows, encoded, children)
+    def make(self, made: Made) -> bytes:
+        """Returns its id."""
+        page = id_of(made.encoded)
+        self.made[page] = made
         return page
 
     def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
         """Make a copy of the `page` of `rows`, with `new` in place of one row. Returns its id and its rows."""
-        level, made = LEAF - page[0], self.made.get(page)
-        earlier: list[bytes] | None = []
-        if made is None:
-            self.replaced.append(page)
-            before = self._cached(page) if len(rows) > _FEW_ROWS else None
-        else:
-            _, before, earlier = made
-        children = None
-        if level and earlier is not None:
-            children = [child for child in earlier if child != rows[place][1]]
-            for row in new:
-                children.append(row[1])
+        level, earlier = LEAF - page[0], self.made.get(page)
         after = rows.copy()
         if len(new) == 1:
             after[place] = new[0]
         else:
             after[place : place + 1] = new
-        encoded = None if before is None else spliced(before, rows, place, new)
-        return self.make(level, after, encoded, children), after
+        before = self._cached(page) if earlier is None else earlier.encoded
+        edits = None if before is None else _edits_of(before, rows, place, new)
+        made = Made(after, _encode((level, after)) if before is None or edits is None else patched(before, edits))
+        if earlier is None:
+            self.replaced.append(page)
+            made.children = [row[1] for row in new] if level else None
+            if edits is not None:
+                made.base, made.edits = page, edits
+        else:
+            if level and earlier.children is not None:
+                old = rows[place][1]
+                made.children = [child for child in earlier.children if child != old] + [row[1] for row in new]
+            if edits is not None and earlier.base and len(earlier.edits) + len(edits) <= _EDITS_MAX:
+                made.base, made.edits = earlier.base, earlier.edits + edits
+        return self.make(made), after
 
     def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
         """The ids of the new pages of these trees, children before their parents."""
@@ -210,9 +243,8 @@ class PageSet:
             made = self.made.get(page)
             if made is not None and page not in found:
                 found[page] = None
-                rows, _, children = made
                 if page[0] != LEAF:
-                    waiting += [row[1] for row in rows] if children is None else children
+                    waiting += [row[1] for row in made.rows] if made.children is None else made.children
         return sorted(found, reverse=True)
 
     def retain(self, roots: Iterable[bytes]) -> None:

@@ -117,7 +117,8 @@ def weigh(message: Message) -> int:
         request = message.request
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
     if type(message) is PagesPush:
-        return LIGHT_BYTES + 20 * len(message.sources) + sum([len(page) + 5 for page in message.pages])
+        pages_bytes = len(message.entry) + sum([len(page) + 5 for page in message.pages])
+        return LIGHT_BYTES + 20 * len(message.sources) + pages_bytes
     if type(message) is LeafKeysReply:
         records_bytes = sum([len(key) + len(body) + _PAIR_BYTES for key, body in message.records])
         return LIGHT_BYTES + records_bytes + sum([len(key) + _PAIR_BYTES for key in message.wanted])

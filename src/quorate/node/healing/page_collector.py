@@ -21,10 +21,12 @@ from quorate.core.hints import hint_key, unpack_hint
 from quorate.core.keyspace import prefix_end
 from quorate.core.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.core.pages.layout import paged_bytes, paged_rows, roots_in
+from quorate.core.pages.page_log import LOGS
 from quorate.core.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
 from quorate.core.ports import Space
 from quorate.core.record_types import Record
 from quorate.node.fence import Fence
+from quorate.node.healing.page_writer import PageWriter
 from quorate.node.load import Load
 from quorate.node.peers.page_transfer import PageTransfer
 from quorate.node.peers.steps import Wait, admission, pause, run
@@ -34,7 +36,6 @@ from quorate.node.storage.storage import Storage
 
 log: Final = logging.getLogger(__name__)
 
-_END: Final = PAGES + b"\xff"
 _WRITTEN_BYTES_MIN: Final = 32 * KIB
 _BUSY_ROWS_MIN: Final = 4_096
 _BUSY_BYTES_PER_ROW: Final = 128
@@ -42,6 +43,8 @@ _BUSY_BYTES_PER_ROW: Final = 128
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _MARKED_AT_ONCE: Final = 16
+_LOG_WAITS_MAX: Final = 100
+_LOG_WAIT_MS: Final = 250
 
 
 class PageCollector:
@@ -60,7 +63,8 @@ class PageCollector:
 
     def start(self) -> None:
         """Raises `StorageError`."""
-        if self._owner_from(PAGES) is not None:
+        self._store.logs.load(self._ports.engine)
+        if self._store.logs.by_key or self._owner_from(PAGES) is not None:
             self._begin()
 
     def stop(self) -> None:
@@ -71,6 +75,7 @@ class PageCollector:
             self._runs = True
             run(self._follow_writes(), lambda _: None)
             run(self._walk(), lambda _: None)
+            run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run(), lambda _: None)
 
     def _is_on(self) -> bool:
         return not self._stopped and not self._fence.broken
@@ -118,7 +123,7 @@ class PageCollector:
 
     def _owner_from(self, start: bytes) -> bytes | None:
         """The storage key of the first page from `start` on."""
-        first = next(iter(self._ports.engine.scan(Space.DATA, start, _END)), None)
+        first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
 
     def _size_of(self, key: bytes) -> int:
@@ -131,7 +136,7 @@ class PageCollector:
         except StorageError:
             return None
 
-    def _stored_roots(self, key: bytes) -> list[bytes]:
+    def _held_roots(self, key: bytes) -> list[bytes]:
         """Raises `StorageError`, also for a damaged record: repair will probably need the same pages."""
         stored = self._storage.records.read(key, remember=False)
         roots = [] if stored is None else roots_in(stored[2])
@@ -139,26 +144,31 @@ class PageCollector:
             hint = self._storage.commits.get_hint(hint_key(replica, key))
             if hint is not None:
                 roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)
-        return roots
+        return [*roots, *self._store.staged(key), *self._transfer.fetching.get(key, ())]
 
     async def _collect(self, keys: list[bytes], admitted: bool) -> None:
         """`admitted`: the work is optional, and waits for admission. Garbage must go as fast as it is made."""
-        guards, own = self._store.guards, []
+        guards, own = self._store.guards, {}
         for place, key in enumerate(keys, 1):
             try:
                 if key not in guards and self._is_on():
-                    staged = [*self._store.staged(key), *self._transfer.fetching.get(key, ())]
-                    guards[key] = Guard([*self._stored_roots(key), *staged])
+                    self._store.begin_guard(key, self._held_roots(key))
                     self._store.written.pop(key, None)
-                    own.append(key)
+                    own[key] = self._store.logs.number
             except (StorageError, DamagedRecord) as error:
                 log.debug("the pages of %r are not collected now: %s", key, error)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
         await pause(self._ports, PAGES_KEPT_MS)
-        for key in own:
+        waits = 0
+        for key, number in own.items():
+            # Entries from before the guard may have their bases in trees that it does not protect.
+            while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
+                waits += 1
+                await pause(self._ports, _LOG_WAIT_MS)
             try:
-                await self._collect_one(key, guards[key], admitted)
+                if not self._store.logs.has_older(key, number):
+                    await self._collect_one(key, guards[key], admitted)
             except (StorageError, msgspec.DecodeError) as error:
                 log.debug("the pages of %r are not collected now: %s", key, error)
             del guards[key]

@@ -42,6 +42,7 @@ from quorate.node.view import ClusterView
 log: Final = logging.getLogger(__name__)
 
 _GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
+_LOGS_LEVEL: Final = 4
 _PATIENT_MISSES: Final = 3
 """A reader that misses pages more often fetches others as well, twice as many each time."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
@@ -64,6 +65,7 @@ class PageTransfer:
         self.fetching: dict[bytes, dict[bytes, None]] = {}
         """Storage key → the trees that the fetch under way has completed."""
         self._disconnections: dict[int, int] = {}
+        store.may_log = self.may_log
         store.defer = self._defer
         store.fetch = self.fetch
         store.supply = self.supply
@@ -76,6 +78,10 @@ class PageTransfer:
         self._disconnections[member] = self._disconnections.get(member, 0) + 1
 
     # --- sending ---
+
+    def may_log(self, key: bytes) -> bool:
+        """Another region often lacks the base of a patch, because it merges writes in another order."""
+        return self._view.level >= _LOGS_LEVEL and not self._view.placement_of(key).far
 
     def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
         key, found, size_bytes = message.key, list[bytes](), 0
@@ -171,6 +177,11 @@ class PageTransfer:
         async def work() -> bool:
             if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
                 return False
+            try:
+                if not self._fence.reason:
+                    self._store.take_early(key)
+            except StorageError:
+                self._ports.count("records_not_repaired")  # The records that follow find their pages missing.
             return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
 
         run(work(), end)
@@ -199,9 +210,8 @@ class PageTransfer:
             return False
 
     def _put(self, key: bytes, found: dict[bytes, bytes], children: list[bytes], staged: dict[bytes, None]) -> None:
-        for page, encoded in found.items():
-            self._store.put(key, page, encoded)
-            staged[page] = None
+        self._store.put_all(key, list(found), list(found.values()), children)
+        staged.update(dict.fromkeys(found))
         for child in children:
             staged.pop(child, None)
 

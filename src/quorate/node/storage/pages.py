@@ -1,15 +1,17 @@
 """The pages of this node's large collections (`core.pages`). Each storage key has its own.
 
+The latest pages of a busy key are only in its log (`page_logs`). To other modules, these count as stored.
+
 Invariants:
 - If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
 - A record or hint is stored only if its roots are, so a root is all that has to be checked.
-- `node.healing.page_collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
+- `page_collector` and `page_writer` in `node.healing` remove a page only if nothing has used it for `PAGES_KEPT_MS`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
@@ -21,6 +23,8 @@ from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.errors import StorageError
 from quorate.core.limits import (
     PAGE_CACHE_BYTES,
+    PAGE_ENTRIES_WAITING_MAX,
+    PAGE_ENTRY_BYTES_MAX,
     PAGE_FETCHES_MAX,
     PAGED_KEYS_NOTED_MAX,
     PAGES_PUSHED_BYTES_MAX,
@@ -31,13 +35,15 @@ from quorate.core.messages import Message, PagesPush
 from quorate.core.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.core.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
 from quorate.core.pages.missing import LongMerge, PagesMissing
-from quorate.core.pages.page_set import PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
+from quorate.core.pages.page_log import ENTRY_PAGES_MAX, entry_of, ids_in, pages_in
+from quorate.core.pages.page_set import LEAF, Made, PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
 from quorate.core.pages.selections import LongSelection
 from quorate.core.ports import Clock
 from quorate.core.record import Record, decode_record
 from quorate.core.steps import Wait
 from quorate.core.store import Failure
 from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.page_logs import PageLogs
 
 log: Final = logging.getLogger(__name__)
 
@@ -77,6 +83,10 @@ def _no_record(key: bytes) -> Record | None:
     return None
 
 
+def _never(key: bytes) -> bool:
+    return False
+
+
 class PageStore:
     """Every method may raise `StorageError`."""
 
@@ -88,6 +98,12 @@ class PageStore:
         """Id → a page of any key, encoded and perhaps decoded. It need not be stored here."""
         self._cached_bytes = 0
         self._find_cached: Callable[[bytes], bytes | None] = self.cached
+        self.logs = PageLogs(commits)
+        self._on_read: Callable[[bytes, bytes], None] = self.logs.use
+        self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
+        """Entries of peers that build on trees which are not here yet."""
+        self.may_log: Callable[[bytes], bool] = _never
+        """`node.peers.page_transfer.PageTransfer.may_log`"""
         self._last_roots: dict[bytes, list[bytes]] = {}
         """Storage key → the roots of its last record, while they are stored. The next write builds on them."""
         self._young_rows = 0
@@ -118,10 +134,21 @@ class PageStore:
         """Storage key → its last long selections."""
 
     def of(self, key: bytes) -> PageSet:
-        return PageSet(key, partial(self._rows, key), self._find_cached)
+        return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
 
     def encoded(self, key: bytes, page: bytes) -> bytes | None:
         """The stored page, checked."""
+        own = self.logs.by_key.get(key)
+        if own is None or page not in own.pages:
+            return self._in_engine(key, page)
+        encoded = self.cached(page) or own.built(page, partial(self._in_engine, key), self._find_cached)
+        encoded = encoded or self._in_engine(key, page)
+        if encoded is None:
+            del own.pages[page]
+            self.discard_damaged(key, page)
+        return encoded
+
+    def _in_engine(self, key: bytes, page: bytes) -> bytes | None:
         stored = self._commits.get(page_key(key, page))
         if stored is not None and id_of(stored) != page:
             self.discard_damaged(key, page)
@@ -167,6 +194,9 @@ class PageStore:
             self._cached_bytes -= len(found[0]) + _CACHED_PAGE_BYTES
 
     def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
+        self._remember(page, encoded, rows, 0 if rows is None else len(rows))
+
+    def _remember(self, page: bytes, encoded: bytes, rows: Rows | None, new_rows: int) -> None:
         if len(encoded) > PAGE_CACHE_BYTES >> 3:
             return
         if self._cache.pop(page, None) is None:
@@ -174,23 +204,30 @@ class PageStore:
         self._cache[page] = (encoded, rows)
         while self._cached_bytes > PAGE_CACHE_BYTES:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
-        self._young_rows += len(rows or ())
+        self._young_rows += new_rows
         if self._young_rows > _YOUNG_ROWS_MAX:
             self._young_rows = 0
             self.on_rows_cached()
 
     def keeps(self, key: bytes, root: bytes) -> bool:
         """True if this tree is stored. Then it stays for `PAGES_KEPT_MS` at least."""
-        if self._commits.get(page_key(key, root)) is None:
+        if not self.logs.has(key, root) and self._commits.get(page_key(key, root)) is None:
             self._note_absent(key, root)
             return False
         self._guard(key, root)
         return True
 
     def _guard(self, key: bytes, root: bytes) -> None:
+        self.logs.use(key, root)
         guard = self.guards.get(key)
         if guard is not None and root not in guard.added:
             guard.roots[root] = None
+            self.logs.need(key, [root])
+
+    def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
+        """The collector marks these trees later, so they must outlast the log."""
+        self.guards[key] = Guard(roots)
+        self.logs.need(key, roots)
 
     def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
         """`keeps` these trees, and returns those that are not stored. For most writes, it needs no read."""
@@ -326,7 +363,9 @@ class PageStore:
 
     def save(self, pages: PageSet, holder: int, roots: list[bytes]) -> int:
         """Store the pages that were made for unfinished work, and `hold` its trees. Returns their size."""
-        made = self._put_made(pages, roots)[1]
+        sources, ids, new = self._new_pages(pages, roots)
+        made = [one.encoded for one in new]
+        self.put_all(pages.key, ids, made, sources)
         pages.made, pages.sources = {}, {}
         self.hold(pages.key, holder, roots)
         return sum(map(len, made))
@@ -364,7 +403,7 @@ class PageStore:
         """Store a page of a backup, after its children. Raises `PagesMissing`, `msgspec.DecodeError`."""
         children, page = children_in(encoded), id_of(encoded)
         self._require(key, children)
-        self.put(key, page, encoded)
+        self.put_all(key, [page], [encoded], children)
         self.stage(key, [page], children)
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
@@ -373,53 +412,95 @@ class PageStore:
         roots = own + pages.shown
         if not roots:
             return None
-        sources, made = self._put_made(pages, roots)
+        sources, ids, new = self._new_pages(pages, roots)
         self._note_stored(key, own)
+        entry = self._entry_of(key, ids, new) if len(sources) <= PAGES_PUSHED_MAX else b""
+        if entry:
+            self._log(key, entry, ids)
+            return PagesPush(key, sources, [], entry)
+        made = [one.encoded for one in new]
+        self.put_all(key, ids, made, sources)
         fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
         return PagesPush(key, sources, made) if made and fits else None
 
-    def _put_made(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Returns the roots of the stored trees that these trees build on, and their new pages."""
-        key = pages.key
+    def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[Made]]:
+        """The roots of the stored trees that these trees build on, and their new pages with their ids."""
         sources = list(pages.sources)
         for root in roots:
             if root not in pages.made and root not in sources:
                 sources.append(root)
-        self._require(key, sources)
+        self._require(pages.key, sources)
         while pages.replaced:  # Otherwise old versions would push the pages in use out of the cache.
             self._forget(pages.replaced.pop())
-        ids, made = pages.made_below(roots), []
+        ids, new = pages.made_below(roots), []
         for page in ids:
-            rows, encoded, _ = pages.made[page]
-            self.remember(page, encoded, rows)
-            made.append(encoded)
-        self.put_all(key, ids, made)
-        return sources, made
+            made = pages.made[page]
+            self._remember(page, made.encoded, made.rows, len(made.edits) or len(made.rows))
+            new.append(made)
+        return sources, ids, new
+
+    def _entry_of(self, key: bytes, ids: list[bytes], new: list[Made]) -> bytes:
+        """Empty if these pages are better stored at once."""
+        if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self.may_log(key):
+            return b""
+        size_bytes, has_patch = 0, False
+        for made in new:
+            size_bytes += len(made.encoded)
+            has_patch = has_patch or bool(made.base)
+        if size_bytes > PAGES_PUSHED_BYTES_MAX or not (has_patch or key in self.logs.by_key):
+            return b""
+        entry = entry_of(ids, new) if self.logs.wants(key) else b""
+        return entry if len(entry) <= PAGE_ENTRY_BYTES_MAX else b""
+
+    def _log(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
+        self.logs.append(key, entry, ids)
+        self._note_added(key, ids)
+        self._note_written(key, 0)
 
     def take(self, push: PagesPush) -> None:
         """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
-        key, pages = push.key, push.pages
-        if self._missing(key, push.sources):
-            for encoded in pages:
+        key, sources, entry = push.key, push.sources, push.entry
+        if self._missing(key, sources):
+            for encoded in push.pages:
                 self.remember(id_of(encoded), encoded)
+            if entry:
+                self._early.append(push)
+        elif not entry:
+            self.put_all(key, [id_of(encoded) for encoded in push.pages], push.pages, sources)
+        elif self.logs.has_room() and self.may_log(key):
+            self._log(key, entry, ids_in(entry))
         else:
-            self.put_all(key, [id_of(encoded) for encoded in pages], pages)
+            built = pages_in(entry, partial(self.encoded, key))
+            if len(built) == entry[0]:
+                self.put_all(key, list(built), list(built.values()), sources)
 
-    def put(self, key: bytes, page: bytes, encoded: bytes) -> None:
-        """The caller has made sure that its children are stored, and that they stay."""
-        self.put_all(key, [page], [encoded])
+    def take_early(self, key: bytes) -> None:
+        """Trees of `key` have been fetched. Without the entries that follow them, a replica might never catch up."""
+        for _ in range(len(self._early)):
+            push = self._early.popleft()
+            if push.key == key:
+                self.take(push)
+            else:
+                self._early.append(push)
 
-    def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes]) -> None:
-        """The same for several pages, children first."""
+    def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
+        """Store pages, children first. Their other children are in the trees `below`, which the caller `keeps`."""
         if not ids:
             return
         prefix, size_bytes = page_key(key), 0
         for place, encoded in enumerate(pages):
             self._commits.queue(prefix + ids[place], encoded)
             size_bytes += len(encoded)
+        self.logs.need(key, below)
+        self._note_added(key, ids)
+        self._note_written(key, size_bytes)
+
+    def _note_added(self, key: bytes, ids: list[bytes]) -> None:
         guard = self.guards.get(key)
         if guard is not None:
             guard.added.update(ids)
+
+    def _note_written(self, key: bytes, size_bytes: int) -> None:
         written = self.written.get(key)
         self.written[key] = size_bytes if written is None else written + size_bytes
         if written is not None:
@@ -427,6 +508,30 @@ class PageStore:
         if len(self.written) > PAGED_KEYS_NOTED_MAX:
             del self.written[next(iter(self.written))]  # The collector's walk still finds it.
         self.on_written()
+
+    def store_needed(self, key: bytes) -> None:
+        """Move one needed page from the key's log to the engine. Its logged children become needed."""
+        own = self.logs.by_key[key]
+        page = own.needed.popitem()[0]
+        try:
+            encoded = self.encoded(key, page) if page in own.pages else None
+            if encoded is None:
+                return
+            self.logs.need(key, () if page[0] == LEAF else children_in(encoded))
+        except msgspec.DecodeError:
+            self._count("records_unreadable")
+            return
+        except StorageError:
+            own.needed[page] = None
+            raise
+        self._commits.queue(page_key(key, page), encoded)
+        del own.pages[page]
+        self._note_written(key, len(encoded))
+
+    def remove_sealed(self, key: bytes, count: int) -> None:
+        """At most `count` entries of the key's log."""
+        self._last_roots.pop(key, None)
+        self.logs.remove_sealed(key, count)
 
     def remove(self, key: bytes, page: bytes) -> None:
         self._note_absent(key, page)

@@ -8,9 +8,20 @@ from functools import partial
 
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.errors import StorageError
+from quorate.core.keyspace import prefix_end
 from quorate.core.pages.missing import PagesMissing
+from quorate.core.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
 from quorate.core.pages.page_set import PageSet, Rows, children_in, id_of, page_key, rows_in
 from quorate.core.ports import Space
+
+
+def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
+    """As far as it can be read."""
+    log, prefix = PageLog(), log_prefix(key)
+    with suppress(StorageError):
+        for stored_key, entry in snapshot.scan(Space.DATA, prefix, prefix_end(prefix)):
+            log.add(split_entry_key(stored_key)[1], entry, ids_in(entry))
+    return log
 
 
 class BackupPages:
@@ -18,6 +29,8 @@ class BackupPages:
 
     def __init__(self, snapshots: Iterable[Snapshot]) -> None:
         self._snapshots = list(snapshots)
+        self._logs: tuple[bytes, list[PageLog]] = (b"", [])
+        """The last storage key that had a page in no part's store, and its log in each part."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key))
@@ -27,6 +40,17 @@ class BackupPages:
         return None if encoded is None else rows_in(encoded)
 
     def _encoded(self, key: bytes, page: bytes) -> bytes | None:
+        return self._stored(key, page) or self._logged(key, page)
+
+    def _logged(self, key: bytes, page: bytes) -> bytes | None:
+        if self._logs[0] != key:
+            self._logs = (key, [_log_in(snapshot, key) for snapshot in self._snapshots])
+        for log in self._logs[1]:
+            if page in log.pages and (encoded := log.built(page, partial(self._stored, key))):
+                return encoded
+        return None
+
+    def _stored(self, key: bytes, page: bytes) -> bytes | None:
         for place, snapshot in enumerate(self._snapshots):
             with suppress(StorageError):
                 encoded = snapshot.get(Space.DATA, page_key(key, page))
@@ -38,7 +62,7 @@ class BackupPages:
     def below(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
         """The encoded pages of these trees, children first. Raises `PagesMissing`."""
         for root in roots:
-            encoded = pages.made[root][1] if root in pages.made else self._encoded(pages.key, root)
+            encoded = pages.made[root].encoded if root in pages.made else self._encoded(pages.key, root)
             if encoded is None:
                 raise PagesMissing(pages, [root])
             yield from self.below(pages, children_in(encoded))
