@@ -94,6 +94,8 @@ class Status(IntEnum):
     """The replica does not hold the record that a `PartialWrite` edits, and needs a `Write`."""
     OUTBID = 11
     """The replica has promised a greater ballot for this register."""
+    ANSWERED = 12
+    """The write is stored, and its `EarlyResult` has been used. From feature level 4."""
 
 
 SCAN_KEYS_MAX: Final = 10_000
@@ -272,6 +274,15 @@ class ForwardLifetime(_Request, frozen=True, tag=223):
 class ForwardReply(_Message, frozen=True, tag=7):
     id: Count
     result: GetResult | PutResult | Failure
+
+
+class EarlyResult(_Message, frozen=True, tag=74):
+    """The result of a forward, if the receiver stores the write that follows (`node.serving.early_results`). From
+    feature level 4."""
+
+    id: Count
+    write_id: Count
+    result: PutResult
 
 
 class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -949,6 +960,7 @@ Message = (
     | ForwardPut
     | ForwardLifetime
     | ForwardReply
+    | EarlyResult
     | Scan
     | ScanReply
     | StatusRequest

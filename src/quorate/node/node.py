@@ -78,6 +78,7 @@ from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.service import RingService
 from quorate.node.ring.vacant_buckets import VacantBuckets
 from quorate.node.serving.coordinator import Coordinator
+from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetReply
 from quorate.node.serving.lifetime_forward import serve_forwarded
 from quorate.node.serving.live_listing import list_page
@@ -516,12 +517,12 @@ class Node:
     def _register_handlers(self) -> None:
         self._forwards_seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
         on_reply = self.peers.dispatch.on_reply
-        exchanges = self.exchanges
-        replica, inspection = self.replica, self.inspection
+        replica, inspection, exchanges = self.replica, self.inspection, self.exchanges
         handlers: dict[type, Handler] = {
             messages.Write: replica.on_write,
             PartialWrite: replica.on_partial_write,
             messages.PagesPush: replica.on_pages_push,
+            messages.EarlyResult: partial(replica.on_early_result, on_reply),
             messages.Read: replica.on_read,
             messages.HintedWrite: replica.on_hinted_write,
             messages.HintedRead: replica.on_hinted_read,
@@ -589,10 +590,7 @@ class Node:
             check_key(request.key)
         except CallerError as error:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error
-
-        def reply(result: Any) -> None:
-            send(member, messages.ForwardReply(number, result))
-
+        reply = Forwarder(send, member, number)
         if isinstance(request, GetRequest):
             self.coordinator.get(request, reply, remaining_ms)
         elif isinstance(request, PutRequest):

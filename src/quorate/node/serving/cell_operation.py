@@ -42,6 +42,7 @@ from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
+from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
@@ -57,6 +58,7 @@ from quorate.node.view import BucketView, Placement
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
+_EARLY_LEVEL: Final = 4
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
@@ -358,7 +360,16 @@ class CellOperation:
                     operation.witnesses = found
         if needed > 1 and (operation.witnesses is None or operation.witnesses.needed < needed):
             operation.witnesses = Witnesses(coordinator, placement, key, needed)
+        self._offer_early_result(operation)
         coordinator.store_and_send(operation, home, marker, replaced)
+
+    def _offer_early_result(self, operation: PutOperation) -> None:
+        one = self._requests[0]
+        reply: object = one.reply
+        if isinstance(reply, Forwarder) and len(self._requests) == 1 and self._turn is None and not self._held:
+            result = operation.result
+            if self._coordinator.view.level >= _EARLY_LEVEL and type(one.outcome) is not Failure:
+                operation.answers_early(reply, PutResult(result.context, result.siblings, one.outcome))
 
     def _w(self) -> int:
         w = 0

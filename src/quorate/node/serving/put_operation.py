@@ -34,6 +34,7 @@ from quorate.core.messages import (
 from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.core.store import Failure, PutResult
 from quorate.node.serving import second_rounds
+from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_plan import PutPlan, next_fallback, plan_again
 from quorate.node.serving.request_outcomes import RequestOutcomes
@@ -50,6 +51,7 @@ WITHOUT_CONFLICTS: Final = (
 )
 
 _OK: Final = int(Status.OK)
+_ANSWERED: Final = int(Status.ANSWERED)
 _CONTESTED: Final = int(Status.CONTESTED)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _STALE_RING: Final = int(Status.STALE_RING)
@@ -69,6 +71,7 @@ class PutOperation(PutTally):
         "contested",
         "coordinator",
         "covered",
+        "early",
         "edits",
         "far_awaited",
         "far_missing",
@@ -76,6 +79,7 @@ class PutOperation(PutTally):
         "hinted",
         "id",
         "key",
+        "may_be_answered",
         "on_contested",
         "outcomes",
         "own_home",
@@ -120,13 +124,13 @@ class PutOperation(PutTally):
         self.placement, self.plan = placement, plan
         self.hinted, self.own_home, self.strict = plan.hinted.copy(), own_home, strict
         self.joint = self._two_sides() if placement.sides else None
-        self.version = coordinator.view.version
-        """Of the ring that this put goes by, from its beginning to its end."""
+        self.version = coordinator.view.version  # Of the ring that this put goes by, from its beginning to its end.
         self.covered: list[int] = []  # Replicas that have acknowledged, or whose fallback has.
-        self.uncovered: list[int] = []
-        """Homes that did not acknowledge and for which no fallback holds a hint yet."""
+        self.uncovered: list[int] = []  # Homes that did not acknowledge and for which no fallback holds a hint yet.
         self.edits: tuple[Edit, ...] = ()  # For replicas that hold the record before, in place of a large `body`.
         self.push: PagesPush | None = None  # The new pages of `body`.
+        self.early: tuple[Forwarder, PutResult] | None = None  # The replica that gets the result with the record.
+        self.may_be_answered = False  # It may have replied to its client, so no second round must follow.
         self.sent = False  # The record was written here, and has left.
         self.committed: bool | None = None  # Is the local commit as durable as the bucket asks? None: it is under way.
         self.contested: list[Contested] = []
@@ -173,6 +177,14 @@ class PutOperation(PutTally):
             () if self.strict else self.plan.homes_without_fallback,
         )
 
+    def answers_early(self, forwarder: Forwarder, result: PutResult) -> None:
+        """Send `result` with the record, if the copies here and at `forwarder` are all that it waits for."""
+        is_plain = self.witnesses is None and self.joint is None and not (self.uncertain_copies or self.far_awaited)
+        is_stored_first = self.own_home == self.coordinator.ports.number and not self.bucket.synced
+        is_last = self.needed == 2 and forwarder.member in self.plan.direct and not self.cell_coordinator
+        if is_plain and is_stored_first and is_last:
+            self.early = (forwarder, result)
+
     def on_written(self, written: bool) -> None:
         """The record is with the operating system here: now, and not before, it may leave (see `commit_queue`)."""
         if not written:
@@ -189,6 +201,8 @@ class PutOperation(PutTally):
         if self.push is not None:
             for member in self.plan.targets:
                 send(member, self.push)
+        if self.early is not None and self.early[0].send_early(self.id, self.early[1]):
+            self.may_be_answered, self.cell_coordinator = True, self.early[0].member
         for member in self.plan.direct:
             if not send(member, message):
                 self._lost(member)
@@ -247,7 +261,7 @@ class PutOperation(PutTally):
         self.outcomes.answered(member)
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
-        status = message.status
+        status = message.status if self.early is None else self._of_forwarder(self.early[0], member, message.status)
         if status != _OK and isinstance(message, Contested) and message.held:
             if self.on_contested is None:
                 # The reply counts now. Otherwise a fallback could take its place, and leave the collection standing.
@@ -277,6 +291,18 @@ class PutOperation(PutTally):
             self.coordinator.rings.when_newer(self.version, self._begin_again)
             return
         self._lost(member)
+
+    def _of_forwarder(self, forwarder: Forwarder, member: int, status: int) -> int:
+        """Note whether it has used its early result. Returns what its reply counts as."""
+        if member != forwarder.member:
+            return status
+        if status == _ANSWERED:
+            forwarder.has_result = True
+            self.contested.clear()  # As if these replies had come after the quorum.
+            return _OK
+        if status in (_OK, _CONTESTED, _UNCERTAIN):
+            self.may_be_answered = False
+        return status
 
     def on_disconnected(self, member: int) -> None:
         if member in self.awaited:
@@ -366,6 +392,7 @@ class PutOperation(PutTally):
                 self.waits = True
             if self.waits:
                 return
+            unseen = unseen or (self.may_be_answered and bool(self.contested))
             if self.contested and not unseen:
                 self._begin_second_round()
                 return
@@ -472,7 +499,7 @@ class PutOperation(PutTally):
             own_home,
         )
         again.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS | FLAG_CHANGES_CELLS)
-        again.uncertain_copies = self.uncertain_copies
+        again.uncertain_copies, again.may_be_answered = self.uncertain_copies, self.may_be_answered
         if self.witnesses is not None:
             again.witnesses = Witnesses(coordinator, placement, self.key, self.witnesses.needed)
         again.contested, again.on_contested = self.contested, self.on_contested

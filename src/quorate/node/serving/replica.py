@@ -29,6 +29,8 @@ from quorate.core.messages import (
     FLAG_REPLACES_ALL,
     UNKNOWN_DIGEST,
     Contested,
+    EarlyResult,
+    ForwardReply,
     HintedRead,
     HintedWrite,
     PagesPush,
@@ -51,6 +53,7 @@ from quorate.core.record import Record, decode_record, encode_record, record_of_
 from quorate.core.registers import is_being_written
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
+from quorate.node.peers.dispatch import Handler
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.serving.contests import Contests
@@ -60,6 +63,7 @@ from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
 _OK: Final = int(Status.OK)
+_ANSWERED: Final = int(Status.ANSWERED)
 _CONTESTED: Final = int(Status.CONTESTED)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _ABSENT: Final = int(Status.ABSENT)
@@ -111,6 +115,8 @@ class Replica:
         self._send = ports.transport.send
         self._clock = ports.clock
         self._count = ports.count
+        self._early: dict[int, tuple[EarlyResult, Handler]] = {}
+        """Member → the result for its next write, and what delivers that to the forward."""
         # Bound once, and not for each write.
         self._on_committed: CommitCallback = self._committed
         self._on_contested: CommitCallback = self._contested
@@ -127,6 +133,27 @@ class Replica:
                 self._storage.pages.take(message)
         except StorageError:
             self._count("records_not_repaired")  # The record that follows finds its pages missing.
+
+    def on_early_result(self, deliver: Handler, member: int, message: EarlyResult, age_ms: float) -> None:
+        self._early[member] = (message, deliver)
+
+    def _answering(self, member: int, number: int, key: bytes, previous_digest: int) -> CommitCallback:
+        """What follows the commit of a write that may have an early result."""
+        early = self._early.pop(member, None)
+        if early is None or early[0].write_id != number:
+            return self._on_committed
+        try:
+            stored = self._storage.records.read(key)
+        except StorageError:
+            stored = None
+        is_next = stored is not None and stored[0] == previous_digest
+        return partial(self._answer, early[0], early[1]) if is_next else self._on_committed
+
+    def _answer(self, early: EarlyResult, deliver: Handler, origin: tuple[int, int], durable: bool) -> None:
+        member, number = origin
+        self._send(member, WriteReply(number, _ANSWERED if durable else _FENCED))
+        if durable:
+            deliver(member, ForwardReply(early.id, early.result), 0.0)
 
     def on_partial_write(self, member: int, message: PartialWrite, age_ms: float) -> None:
         """Make the whole record of what has changed, if it builds on the one that is here."""
@@ -169,7 +196,7 @@ class Replica:
         if self._view.has_bucket_generations and self._view.discards(key):
             self._committed((member, number), True)
             return
-        committed = self._on_committed
+        committed = self._answering(member, number, key, previous_digest) if self._early else self._on_committed
         contested: CommitCallback | None = None
         if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
             contested = self._on_contested
