@@ -483,3 +483,15 @@ def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are
     until_filled(cluster)
     cluster.run_until(lambda: not noted(cluster), "they drop their notes")
     assert read(cluster, "locks:a") is None
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_bucket_stays_held_if_the_other_members_lose_their_disks_one_by_one(level: int) -> None:
+    """Each is filled from the others, so the debit outlives all disks that it was written to."""
+    cluster, credited = torn_among_five(level=level)
+    for numbers in ([1, 3], [2], [4], [5]):
+        start_empty(cluster, numbers)
+        until_filled(cluster)
+    restart(cluster, [1, 3])
+    cluster.world.run(SETTLED_MS)
+    assert read(cluster, credited) == "refused" and {1, 3} <= set(warned(cluster))

@@ -23,6 +23,7 @@ from quorate.core.buckets import DEFAULTS, BucketTable
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import bucket_name
 from quorate.core.plain_text import shell_word
+from quorate.core.ranges import COUNT_MAX
 from quorate.core.ring.losses import Extent, extents, listed
 from quorate.core.ring.metadata import ClusterMetadata
 from quorate.core.ring.transition import side_of
@@ -78,15 +79,17 @@ class LostDisks(NamedTuple):
         replaced: set[bytes] = set()
         for until in sorted({one for one in self.emptied.values() if one <= self.version}):
             emptied = [member for member, one in self.emptied.items() if one >= until]
+            traces = traces_by_name
             if all(member.number in emptied for member in metadata.ring.members):
-                continue  # No member is left that could have kept a key.
-            for name in _among(metadata, _lost_with(metadata, emptied), traces_by_name):
+                # Keys remain only if a member was filled before the last loss. It has then noted their traces.
+                traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
+            for name in _among(metadata, _lost_with(metadata, emptied), traces):
                 entry = metadata.bucket_generations.entry(name)
                 if entry.live <= until:
                     found.add(name)
                 elif entry.previous is not None and entry.previous <= until:
                     replaced.add(name)
-        spreads = any(traces_by_name[name] & ACROSS_BUCKETS for name in found)
+        spreads = any(traces_by_name.get(name, ANY) & ACROSS_BUCKETS for name in found)
         return Exposure(sorted(found), spreads, sorted(replaced - found))
 
     def notice(self, metadata: ClusterMetadata) -> str:

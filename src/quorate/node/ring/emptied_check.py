@@ -169,6 +169,8 @@ class EmptiedCheck:
         self._announced = None
         if found[0].buckets:
             self._keep_traces(notes)
+            if not silent and len(emptied) <= len(answers):  # A member has kept its disk, and may lose it later.
+                self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _weighed(self, lost: LostDisks) -> LostDisks:
         """`lost`, without what has happened since all members answered, and so cannot have lost anything."""

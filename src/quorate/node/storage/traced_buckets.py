@@ -55,6 +55,12 @@ class TracedBuckets:
             self._buckets[bucket] = known | trace
             self._save()
 
+    def note_all_before(self, id: int) -> None:
+        """Every bucket generation with a lower id may have any trace."""
+        if id > self._all_before:
+            self._all_before = id
+            self._save()
+
     def on_ring(self) -> None:
         """Transactions at the level before traces have left none, so all buckets that could have had any are noted."""
         view = self._view
