@@ -15,7 +15,7 @@ from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import whole_export
 from quorate.cli.import_export.export_format import read_line
 from quorate.client.values import Got
-from quorate.core.errors import CallerError, Unavailable
+from quorate.core.errors import CallerError, Overloaded, Unavailable
 from tests.unit.transaction_cluster import TransactionCluster
 
 pytestmark = pytest.mark.sources
@@ -78,9 +78,10 @@ class Scene:
         context, rows = self.call(3, "KV.GET", f"b:{key}")
         return Got(context.decode(), rows)
 
-    def export(self) -> dict[bytes, int]:
+    def export(self, patience_s: float = 0) -> dict[bytes, int]:
         out, access = io.BytesIO(), self
-        keys = asyncio.run(whole_export.WholeExport(access, b"b", out, Patience(0), 1, lambda keys: None).run())  # type: ignore[arg-type]
+        whole = whole_export.WholeExport(access, b"b", out, Patience(patience_s), 1, lambda keys: None)  # type: ignore[arg-type]
+        keys, self.warnings = asyncio.run(whole.run()), whole.warnings
         lines = [read_line(line) for line in out.getvalue().splitlines()]
         assert len(lines) == keys == len(dict(lines))
         return {key: int(values[0].data) for key, values in lines}
@@ -135,3 +136,29 @@ def test_a_value_that_keeps_moving_to_new_keys_is_noticed(monkeypatch: pytest.Mo
     scene.meanwhile = move
     with pytest.raises(Unavailable, match="keeps changing"):
         scene.export()
+
+
+def test_a_busy_node_is_asked_again_for_the_same_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene, actions = Scene(monkeypatch, 4), list[str]()
+
+    def meanwhile(words: tuple[Any, ...]) -> None:
+        actions.append(words[2])
+        if len(actions) == 3:
+            raise Overloaded("too many requests", 1)
+
+    scene.meanwhile = meanwhile
+    assert scene.export(patience_s=3_600) == {b"x": 100, b"y": 100} and actions.count("OPEN") == 1
+
+
+def test_a_new_node_that_fails_does_not_leave_the_listing_to_old_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their listings have no deleted keys."""
+    scene = Scene(monkeypatch, 3, ("2", "3"))
+    scene.meanwhile = lambda words: scene.cluster.kill(1) if "KEYS" in words and scene.cluster.ports[1].alive else None
+    with pytest.raises(Unavailable, match="no node answers"):
+        scene.export()
+
+
+@pytest.mark.parametrize("old", [("1", "2"), ("1", "2", "3")])
+def test_it_warns_if_no_node_lists_deleted_keys(monkeypatch: pytest.MonkeyPatch, old: tuple[str, ...]) -> None:
+    scene = Scene(monkeypatch, 3, old)
+    assert scene.export() == {b"x": 100, b"y": 100} and len(scene.warnings) == (len(old) == 3)

@@ -33,11 +33,7 @@ class Patience:
         self._succeeded_at = time.monotonic()
         self.retries = 0
 
-    def succeeded(self) -> None:
-        """The job has made progress outside `call`."""
-        self._succeeded_at = time.monotonic()
-
-    async def call(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def call(self, attempt: Callable[[], Awaitable[T]], only_overloaded: bool = False) -> T:
         """The result of `attempt`, which must be safe to repeat.
 
         Raises `Unavailable` once patience is used up, also if the last outcome was unknown: the job is to be run again.
@@ -47,6 +43,8 @@ class Patience:
             try:
                 result = await attempt()
             except (Unavailable, OutcomeUnknown) as error:
+                if only_overloaded and not isinstance(error, Overloaded):
+                    raise
                 if time.monotonic() - self._succeeded_at > self._patience_s:
                     raise Unavailable(
                         f"nothing succeeded for {self._patience_s:.0f} s; the last error: {error}"
@@ -57,5 +55,5 @@ class Patience:
                 await asyncio.sleep(max(least_s, delay_s * (0.5 + random.random() / 2)))
                 delay_s = min(delay_s * 2, DELAY_MAX_S)
             else:
-                self.succeeded()
+                self._succeeded_at = time.monotonic()
                 return result

@@ -20,7 +20,7 @@ from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.export_format import Value, marked, write_line
 from quorate.cli.import_export.exporter import Exporter, lines_in_parts
-from quorate.core.errors import CallerError, Forbidden, QuorateError, Unavailable
+from quorate.core.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 
 ACCEPT: Final = "add --accept-partial-transactions"
 _SNAPSHOTS_MAX: Final = 10
@@ -29,6 +29,10 @@ _REPLY_TIMEOUT_S: Final = 20.0
 _KEEPS_CHANGING: Final = (
     "the bucket keeps changing, so the export could contain a part of a transaction. Snapshots need feature level 4: "
     f"upgrade all nodes and run `quorate level raise`. Or stop the writers, or {ACCEPT}"
+)
+_ONLY_OLD_NODES: Final = (
+    "no node of Quorate 0.5 answered, so the export can miss a value that transactions moved to new keys meanwhile. "
+    "If clients do that, upgrade one node and export again"
 )
 
 
@@ -52,6 +56,8 @@ class WholeExport:
         self._on_keys = on_keys
         self._link: Link | None = None
         self._are_old = False
+        self._has_new_node = False
+        self.warnings: list[str] = []
 
     async def run(self) -> int:
         """How many keys were written. Raises `Unavailable` if they cannot be whole."""
@@ -71,6 +77,7 @@ class WholeExport:
         except Unavailable as error:
             raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
         else:
+            self.warnings += [_ONLY_OLD_NODES] * self._are_old
             return await self._passes()
         finally:
             self._disconnect()
@@ -79,18 +86,21 @@ class WholeExport:
         self._empty()
         cursor, keys = b"", 0
         while True:
-            cursor, rows = await self._ask("READ", number, cursor)
+            cursor, rows = await self._read("READ", number, cursor)
             for key, values in rows:
                 if values:
                     found = [Value(data, content_type.decode(), expiry) for data, content_type, expiry in values]
                     self._out.write(marked(write_line(key, found)))
                 else:
-                    await self._write(lines_in_parts(key, partial(self._ask, "PART", number, key)))
+                    await self._write(lines_in_parts(key, partial(self._read, "PART", number, key)))
             keys += len(rows)
             self._on_keys(keys)
-            self._patience.succeeded()
             if not cursor:
                 return keys
+
+    async def _read(self, *arguments: bytes | str | int) -> Any:
+        """A busy node still has the snapshot."""
+        return await self._patience.call(partial(self._ask, *arguments), only_overloaded=True)
 
     async def _passes(self) -> int:
         before = None
@@ -125,6 +135,8 @@ class WholeExport:
         if self._link is not None:
             try:
                 return self._link.command(*arguments)
+            except Overloaded:
+                raise
             except Unavailable:
                 self._disconnect()
                 raise
@@ -132,17 +144,20 @@ class WholeExport:
         for address in self._access.addresses():
             try:
                 self._link = Link(address, self._access.password, _REPLY_TIMEOUT_S)
-                return self._link.command(*arguments)
+                reply = self._link.command(*arguments)
             except (Unavailable, CallerError) as error:
                 is_refusal = self._link is not None and isinstance(error, CallerError) and not _is_unknown(error)
                 self._disconnect()
                 if is_refusal or isinstance(error, Forbidden):
                     raise
                 errors.append(error)
-        if any(map(_is_unknown, errors)):
+            else:
+                self._has_new_node = True
+                return reply
+        if any(map(_is_unknown, errors)) and not self._has_new_node:
             self._are_old = True
             return None
-        raise errors[0]
+        raise next((one for one in errors if not _is_unknown(one)), Unavailable("no node of Quorate 0.5 answers"))
 
     def _disconnect(self) -> None:
         if self._link is not None:
