@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import partial
 from random import Random
 from typing import Any
 
 import pytest
 
+from quorate.core.limits import BACKUP_PAUSE_LEASE_MS
 from quorate.core.messages import RegisterAccept, SnapshotStep
-from quorate.core.snapshots import PIN, SNAPSHOT_LEASE_MS, SNAPSHOT_ROWS_MAX, SNAPSHOTS_MAX
+from quorate.core.snapshots import (
+    PIN,
+    RESUME,
+    SNAPSHOT_LEASE_MS,
+    SNAPSHOT_ROWS_MAX,
+    SNAPSHOTS_MAX,
+    SNAPSHOTS_PER_BUCKET_MAX,
+)
 from quorate.core.store import Admin, MembershipChange
 from quorate.core.transactions import APPLY, COMMIT
+from quorate.node.fence import Cause
 from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
@@ -230,12 +240,13 @@ def test_a_pause_ends_if_the_node_that_began_it_dies() -> None:
 
 def test_snapshots_are_bounded_and_last_only_while_they_are_read() -> None:
     cluster = pair()
-    read, *others = [opened(cluster, 1 + place % 2) for place in range(SNAPSHOTS_MAX)]
-    assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "b", "OPEN"))
+    read, *others = [opened(cluster, 1 + place % 2, "bc"[place % 2]) for place in range(SNAPSHOTS_MAX)]
+    cluster.world.run(1_000)
+    assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "d", "OPEN"))
     for _ in range(3):
         next(pages(cluster, 1, read))
         cluster.world.run(SNAPSHOT_LEASE_MS / 2)
-    assert "no such snapshot" in str(cluster.client(2).call("KV.SNAPSHOT", "b", "READ", others[0]))
+    assert "no such snapshot" in str(cluster.client(2).call("KV.SNAPSHOT", "c", "READ", others[0]))
     assert values(cluster, 3) == values(cluster, 1, read)
 
 
@@ -275,3 +286,100 @@ def test_earlier_levels_have_no_snapshots_but_report_traces(level: int, traced: 
     assert [client.call("KV.SNAPSHOT", bucket, "TRACED") for bucket in ("b", "locks")] == traced
     assert sorted(client.call("KV.SNAPSHOT", "b", "KEYS")[1]) == [b"x", b"y"]
     assert not any(isinstance(message, SnapshotStep) for _, _, message in cluster.sent)
+
+
+def test_snapshots_do_not_renew_the_pause_of_a_dead_backup() -> None:
+    cluster = pair()
+    for node in cluster.nodes.values():
+        cluster.call(node.backup_pause.drain)
+        node.backup_pause.freeze()
+    for _ in range(2):
+        opened(cluster, 1)
+        cluster.world.run(BACKUP_PAUSE_LEASE_MS * 0.6)
+    assert all(node.backup_pause.lapsed and not node.backup_pause.holds for node in cluster.nodes.values())
+
+
+def test_the_end_of_a_backup_does_not_end_the_pause_of_a_snapshot() -> None:
+    cluster = pair()
+    client, pause = cluster.client(1), cluster.nodes[2].backup_pause
+    client.send(["KV.SNAPSHOT", "b", "OPEN"])
+    cluster.run_until(lambda: pause.holds)
+    pause.end()
+    assert pause.holds and isinstance(client.reply(), int)
+
+
+def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None:
+    cluster = pair(7)
+    cluster.delay_ms.update(dict.fromkeys(cluster.nodes, 10))
+    taken, paused_ms = list[int](), 0
+
+    def ask(node: int, client: Client, is_first: bool = False) -> None:
+        if client.has_reply() and isinstance(number := client.reply(), int):
+            taken.append(number)
+            cluster.client(node).send(["KV.SNAPSHOT", "b", "CLOSE", number])
+        if is_first or client.has_reply():
+            client.send(["KV.SNAPSHOT", "b", "OPEN"])
+        cluster.world.at(7, lambda: ask(node, client))
+
+    for node in cluster.nodes:
+        cluster.world.at(25 * node, partial(ask, node, cluster.client(node), True))
+    for _ in range(4_000):
+        cluster.world.run(1)
+        paused_ms += cluster.nodes[1].backup_pause.holds
+    assert paused_ms < 1_000 and len(taken) > 3
+
+
+def test_the_readers_of_one_bucket_leave_snapshots_for_the_others() -> None:
+    cluster = pair()
+    for place in range(SNAPSHOTS_PER_BUCKET_MAX):
+        opened(cluster, 1 + place % 2)
+    cluster.world.run(1_000)
+    assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "b", "OPEN"))
+    assert values(cluster, 3, bucket="c") == {b"y": b"100"}
+
+
+def test_a_disk_that_fills_up_ends_its_pins_but_can_still_be_exported() -> None:
+    cluster = pair()
+    number = opened(cluster, 1)
+    for engine in cluster.engines.values():
+        engine.free = 0.001
+    cluster.run_until(lambda: all(node.fence.has(Cause.DISK_FULL) for node in cluster.nodes.values()))
+    later = opened(cluster, 2)
+    cluster.world.run(BACKUP_PAUSE_LEASE_MS)
+    assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "READ", number))
+    assert values(cluster, 2, later) == {b"x": b"100", b"y": b"100"}
+
+
+def test_a_key_whose_lifetime_is_extended_after_the_pins_is_not_missing() -> None:
+    cluster = pair()
+    transmit, client = cluster.transmit, cluster.client(1)
+
+    def late(one: int, other: int, message: Any) -> None:
+        if other == 3 and isinstance(message, SnapshotStep) and message.stage == RESUME:
+            cluster.world.at(400, lambda: transmit(one, other, message))
+        else:
+            transmit(one, other, message)
+
+    cluster.transmit = late  # type: ignore[method-assign,assignment]
+    assert cluster.client(2).call("PEXPIRE", "b:x", 200) == 1
+    client.send(["KV.SNAPSHOT", "b", "OPEN"])
+    cluster.world.run(100)
+    assert cluster.client(2).call("PERSIST", "b:x") == 1
+    assert values(cluster, 1, client.reply()).keys() == {b"x", b"y"}
+
+
+def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between_them() -> None:
+    cluster = pair()
+    cluster.client(1).call("SADD", "b:set", "old")
+    cluster.world.run(2_000)
+    transmit, proposers = cluster.transmit, list[int]()
+    cluster.transmit = lambda one, other, message: (  # type: ignore[method-assign]
+        proposers.append(one) if isinstance(message, RegisterAccept) else transmit(one, other, message)
+    )
+    cluster.client(1).send(["SADD", "b:set", "new"])
+    cluster.run_until(lambda: bool(proposers))
+    node = proposers[0] % 3 + 1
+    part = ["KV.SNAPSHOT", "b", "PART", opened(cluster, node), "set", ""]
+    first = cluster.client(node).call(*part)
+    cluster.kill(proposers[0])
+    assert first[3] == 2 and cluster.client(node).call(*part) == first

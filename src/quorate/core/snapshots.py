@@ -16,8 +16,13 @@ from quorate.core.store import Failure, GetResult
 SNAPSHOTS_LEVEL: Final = 4
 SNAPSHOTS_MAX: Final = 32
 """Of one member. Each keeps the memory tables and files of its moment."""
+SNAPSHOTS_PER_BUCKET_MAX: Final = 16
+"""The readers of one bucket leave room for those of others."""
 SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
+SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
+SNAPSHOT_REST_FACTOR: Final = 4
+"""Any reader can cause a pause. So a member lets this many times its length pass before it begins the next."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A member's reply ends with the row that reaches either limit."""

@@ -47,6 +47,9 @@ class Fence:
         self._settle()
         return True
 
+    def has(self, cause: Cause) -> bool:
+        return cause in self._reasons
+
     def _settle(self) -> None:
         gravest = min(self._reasons, default=Cause.DISK_FULL)
         self.reason = self._reasons.get(gravest, "")

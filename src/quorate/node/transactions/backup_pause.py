@@ -7,8 +7,8 @@ can resolve every intent by its primary. `quorate backup` takes all nodes throug
 2. `freeze`: the node accepts no change of an intent or mark, even from a member that the command could not reach.
 3. `end`, when all have made their copies.
 
-A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` use
-the same pause.
+A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` pause
+transactions too, but neither renew nor end the pause of a backup.
 """
 
 from __future__ import annotations
@@ -34,20 +34,23 @@ class BackupPause:
         self._lease: object | None = None
         self._running = 0
         self._backups = 0
+        self._backup_freezes = False
+        self._snapshots: dict[int, bool] = {}
+        """Id of a snapshot that pauses transactions → whether it also freezes them."""
         self.lapsed = False
-        """The latest pause has ended by itself."""
+        """The latest pause of a backup has ended by itself."""
 
     @property
     def holds(self) -> bool:
+        return self._lease is not None or bool(self._snapshots)
+
+    @property
+    def holds_for_backup(self) -> bool:
         return self._lease is not None
 
     @property
     def is_drained(self) -> bool:
         return not self._running
-
-    @property
-    def is_frozen(self) -> bool:
-        return self._registers.frozen
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run work that changes intents or marks, when there is no pause."""
@@ -64,7 +67,8 @@ class BackupPause:
         run(self._drained(), done)
 
     def freeze(self) -> None:
-        self._registers.frozen, self.lapsed = True, False
+        self._backup_freezes, self.lapsed = True, False
+        self._settle()
         self.renew()
 
     def renew(self) -> None:
@@ -82,8 +86,25 @@ class BackupPause:
         if self._backups <= 0:
             self._release()
 
+    def drain_for(self, snapshot: int, done: Callable[[None], None]) -> None:
+        """This pause has no lease: the caller must end it."""
+        self._snapshots[snapshot] = False
+        run(self._drained(), done)
+
+    def freeze_for(self, snapshot: int) -> None:
+        self._snapshots[snapshot] = True
+        self._settle()
+
+    def end_for(self, snapshot: int) -> None:
+        del self._snapshots[snapshot]
+        self._settle()
+
     def _release(self) -> None:
-        self._backups, self._lease, self._registers.frozen = 0, None, False
+        self._backups, self._lease, self._backup_freezes = 0, None, False
+        self._settle()
+
+    def _settle(self) -> None:
+        self._registers.frozen = self._backup_freezes or any(self._snapshots.values())
 
     async def _drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX

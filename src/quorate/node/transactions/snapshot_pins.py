@@ -8,7 +8,6 @@ from typing import Final
 
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
-from quorate.core.limits import BACKUP_PAUSE_LEASE_MS
 from quorate.core.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
 from quorate.core.ports import Pin
 from quorate.core.snapshots import (
@@ -19,16 +18,20 @@ from quorate.core.snapshots import (
     RESUME,
     SNAPSHOT_BYTES_MAX,
     SNAPSHOT_LEASE_MS,
+    SNAPSHOT_PAUSE_MS_MAX,
+    SNAPSHOT_REST_FACTOR,
     SNAPSHOT_ROWS_MAX,
     SNAPSHOTS_MAX,
+    SNAPSHOTS_PER_BUCKET_MAX,
 )
+from quorate.node.fence import Cause
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.steps import Wait
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.transactions.backup_pause import BackupPause
 
-_PAUSE_MS_MAX: Final = BACKUP_PAUSE_LEASE_MS - 1_000
-"""A pause ends before its lease could, so that it never ends that of a later backup."""
+_REST_OWED_MS_MAX: Final = 400
+"""A member that owes less rest begins a pause, so exports that start together do not refuse each other."""
 
 Question = SnapshotStep | SnapshotRead
 
@@ -36,12 +39,15 @@ Question = SnapshotStep | SnapshotRead
 class _Share:
     """This member's part of one snapshot."""
 
-    def __init__(self, heard: dict[int, int], used_ms: float) -> None:
+    def __init__(self, number: int, bucket: bytes, heard: dict[int, int], used_ms: float) -> None:
+        self.number = number
+        self.bucket = bucket
         self.heard = heard
         """Member → the frames that it had sent here when the pause began."""
         self.used_ms = used_ms
         self.paused = True
-        self.frozen = False
+        self.had_room = False
+        """The disk has not been full all the time since the pause began."""
         self.pin: Pin | None = None
 
 
@@ -53,9 +59,18 @@ class SnapshotPins:
         self._ports = coordinator.ports
         self._pause = pause
         self._shares: dict[int, _Share] = {}
+        self._rest_owed_ms = 0.0
+        self._reckoned_ms = self._ports.clock.monotonic_ms()
         dispatch = coordinator.peers.dispatch
         dispatch.register(dict.fromkeys((SnapshotStep, SnapshotRead), self._on_question))
         dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
+
+    def admits(self, stored: bytes) -> bool:
+        """May another snapshot of this stored bucket begin? Each member limits its pauses, whichever nodes ask."""
+        self._reckon()
+        alike = sum([share.bucket == stored for share in self._shares.values()])
+        has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
+        return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
 
     def ask(self, members: list[int], question: Callable[[int, int], Question], timeout_ms: float) -> Wait[Answers]:
         """Ask each member, which may be this one, `question(id, member)`."""
@@ -92,27 +107,38 @@ class SnapshotPins:
             reply(self._step(share, message))
         elif message.stage != DRAIN:
             reply(SnapshotReply(message.id, Status.ABSENT))
-        elif len(self._shares) >= SNAPSHOTS_MAX:
+        elif not self.admits(message.bucket):
             reply(SnapshotReply(message.id, Status.OVERLOADED))
         else:
-            self._begin(message.snapshot)
-            self._pause.drain(partial(self._on_drained, message.id, reply))
+            self._begin(message.snapshot, message.bucket)
+            self._pause.drain_for(message.snapshot, partial(self._on_drained, message.id, reply))
 
     def _on_drained(self, question: int, reply: Callable[[Message], object], _: None) -> None:
         reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
 
-    def _begin(self, number: int) -> None:
+    def _reckon(self) -> None:
+        """Call before a pause begins or ends."""
+        now_ms = self._ports.clock.monotonic_ms()
+        rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._shares.values()) else -1
+        self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._reckoned_ms))
+        self._reckoned_ms = now_ms
+
+    def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
-        share = self._shares[number] = _Share(self._heard(), ports.clock.monotonic_ms())
+        share = self._shares[number] = _Share(number, stored, self._heard(), ports.clock.monotonic_ms())
+        share.had_room = not self._coordinator.fence.has(Cause.DISK_FULL)
 
         def look() -> None:
             self._resume(share)
-            if share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS:
-                ports.scheduler.call_later(_PAUSE_MS_MAX, look)
+            is_full = self._coordinator.fence.has(Cause.DISK_FULL)
+            share.had_room |= not is_full
+            is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
+            if is_used and not (is_full and share.had_room):  # The pin's files may have filled the disk.
+                ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
             elif self._shares.get(number) is share:
                 self._close(number)
 
-        ports.scheduler.call_later(_PAUSE_MS_MAX, look)
+        ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
 
     def _step(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
         if message.stage == CLOSE:
@@ -122,8 +148,7 @@ class SnapshotPins:
             self._resume(share)
             return SnapshotReply(message.id, Status.OK, has_held)
         elif message.stage == FREEZE and share.paused:
-            share.frozen = True
-            self._pause.freeze()
+            self._pause.freeze_for(share.number)
         elif message.stage == PIN and share.paused and share.pin is None:
             return self._pin(share, message)
         return SnapshotReply(message.id, Status.OK)
@@ -150,18 +175,19 @@ class SnapshotPins:
 
     def _has_held(self, share: _Share, paused: list[int]) -> bool:
         """False if a transaction may have gone on: here, or at a member that has not paused."""
-        if not (share.paused and self._pause.holds) or (share.frozen and not self._pause.is_frozen):
+        if not share.paused:
             return False
         return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())
 
     def _resume(self, share: _Share) -> None:
         if share.paused:
+            self._reckon()
             share.paused = False
-            self._pause.end()
+            self._pause.end_for(share.number)
 
     def _close(self, number: int) -> None:
+        self._resume(self._shares[number])
         share = self._shares.pop(number)
-        self._resume(share)
         if share.pin is not None:
             share.pin.close()
             share.pin = None

@@ -3,7 +3,8 @@
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
 A commit that only a minority had accepted counts in some majorities, and not in others. So where the copies of a key
-with a mark differ, the first choice is kept: its value and the verdict on its intents must agree.
+with a mark differ, the first choice is kept: its value and the verdict on its intents must agree. The same
+holds for a key that is read in parts.
 """
 
 from __future__ import annotations
@@ -47,7 +48,13 @@ class SnapshotReader:
     """Implements `core.snapshots.Snapshot`."""
 
     def __init__(
-        self, coordinator: Coordinator, pins: SnapshotPins, number: int, bucket: bytes, pinned: dict[int, SnapshotReply]
+        self,
+        coordinator: Coordinator,
+        pins: SnapshotPins,
+        number: int,
+        bucket: bytes,
+        pinned: dict[int, SnapshotReply],
+        now_ms: int,
     ) -> None:
         view = coordinator.view
         self.bucket = bucket
@@ -58,7 +65,7 @@ class SnapshotReader:
         self._stored = view.bucket_generations.live(bucket)
         self._views = {**view.named(), DEFAULTS: view.bucket(DEFAULTS)}
         self._partitions = view.ring.partitions
-        self._now_ms = coordinator.ports.clock.wall_ms()
+        self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
         """Of the members that still answer."""
         self._window = 1
@@ -66,6 +73,8 @@ class SnapshotReader:
         self._disputed: Copies = {}
         self._disputed_bytes = 0
         self._verdicts: dict[int, bool] = {}
+        self._in_parts: tuple[bytes, bytes, list[bytes]] | None = None
+        """The name, the storage key and the copies of the last key that was read alone."""
 
     def uncovered(self) -> Failure | None:
         """The failure if some partition has no majority of pins."""
@@ -97,7 +106,9 @@ class SnapshotReader:
 
     async def entry(self, key: bytes) -> Entry | Failure:
         try:
-            return await self._entry(*await self._copies_of(self._stored, key))
+            if self._in_parts is None or self._in_parts[0] != key:
+                self._in_parts = (key, *await self._copies_of(self._stored, key))
+            return await self._entry(*self._in_parts[1:])
         except _Lost as lost:
             return lost.failure
 

@@ -25,6 +25,7 @@ from quorate.core.snapshots import (
     RENEW,
     RESUME,
     SNAPSHOT_LEASE_MS,
+    SNAPSHOT_REST_FACTOR,
     SNAPSHOTS_LEVEL,
     SNAPSHOTS_MAX,
 )
@@ -40,8 +41,6 @@ from quorate.node.transactions.snapshot_reader import SnapshotReader
 
 _STEP_MS: Final = BACKUP_DRAIN_MS_MAX + 500
 _RENEW_MS: Final = SNAPSHOT_LEASE_MS / 6
-_REST_FACTOR: Final = 4
-"""Any reader can cause a pause. So a node lets this many times its length pass before it begins the next."""
 _BUSY: Final = "too many snapshots are being taken or read"
 _NOT_PAUSED: Final = "transactions could not be paused on all running members"
 _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's buckets yet")
@@ -68,12 +67,14 @@ class SnapshotService:
         began_ms = clock.monotonic_ms()
         if began_ms < self._rests_until_ms or len(self._open) >= SNAPSHOTS_MAX:
             return Failure("overloaded", _BUSY, [], ceil(min(max(self._rests_until_ms - began_ms, 1), 100)))
+        if not self._pins.admits(view.bucket_generations.live(bucket)):
+            return Failure("overloaded", _BUSY, [], 100)
         self._rests_until_ms = began_ms + 4 * _STEP_MS
         number = 1 + self._ports.rng.below((1 << 63) - 1)
         members = [self._ports.number, *filter(self._coordinator.peers.usable, view.other_numbers)]
         reader = await self._take(number, bucket, members)
         now_ms = clock.monotonic_ms()
-        self._rests_until_ms = now_ms + _REST_FACTOR * (now_ms - began_ms)
+        self._rests_until_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
         if isinstance(reader, Failure):
             self._tell(members, number, CLOSE)
             return reader
@@ -111,7 +112,7 @@ class SnapshotService:
     async def _take(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
         view, failure = self._view, self._coordinator.peers.failure
         version, stored = view.version, view.bucket_generations.live(bucket)
-        drained = await self._step(members, number, DRAIN)
+        drained = await self._step(members, number, DRAIN, stored)
         if any(reply.status == Status.OVERLOADED for reply in drained.values()):
             return Failure("overloaded", _BUSY, [], 1_000)
         paused = sorted(drained)
@@ -119,6 +120,7 @@ class SnapshotService:
             frozen = await self._step(paused, number, FREEZE)
             if missing := [member for member in paused if member not in frozen]:
                 return failure("unavailable", _NOT_PAUSED, missing)
+        now_ms = self._ports.clock.wall_ms()  # By a later time, a key could expire whose lifetime was extended.
         pinned = await self._step(paused, number, PIN, stored)
         resumed = await self._step(members, number, RESUME, paused=paused)
         if not all(member in resumed and resumed[member].done for member in paused):
@@ -126,7 +128,7 @@ class SnapshotService:
         pinned = {member: reply for member, reply in pinned.items() if reply.done}
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
             return Failure("unavailable", "the ring has changed during the snapshot")
-        reader = SnapshotReader(self._coordinator, self._pins, number, bucket, pinned)
+        reader = SnapshotReader(self._coordinator, self._pins, number, bucket, pinned, now_ms)
         return reader.uncovered() or reader
 
     def _step(

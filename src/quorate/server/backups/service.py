@@ -42,7 +42,7 @@ class _Written:
         self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.filling.partitions)
         self.traces = node.storage.registers.traced.traces()
         self.receives_hints = bool(node.filling.owing)
-        self.paused = node.backup_pause.holds
+        self.paused = node.backup_pause.holds_for_backup
         """Transactions were to pause until the store is copied."""
         self.pinned = False
         """The store is copied: later writes are not in this part."""
@@ -109,7 +109,7 @@ class BackupService:
             return
         if stage == "FREEZE":
             pause.freeze()
-        elif stage == "RENEW" and pause.holds:
+        elif stage == "RENEW" and pause.holds_for_backup:
             pause.renew()
         elif stage == "END":
             pause.end()
@@ -155,7 +155,7 @@ class BackupService:
         """In the part's own thread."""
 
         def on_copied() -> None:
-            if written.paused and not self._node.backup_pause.holds:
+            if written.paused and not self._node.backup_pause.holds_for_backup:
                 raise BackupFailed("transactions went on before this node had copied its store. Start another backup")
             written.pinned = True
 
