@@ -912,7 +912,7 @@ class SnapshotStep(_Message, frozen=True, tag=240):
     snapshot: Count
     stage: Small
     bucket: BucketOrAll = b""
-    """To pin: the stored bucket."""
+    """To drain and to pin: the stored bucket."""
     members: Numbers = []
     """To resume: those that have paused."""
 
