@@ -201,3 +201,11 @@ def test_large_removals_take_several_steps(
     assert client.call(*command) == reply
     client.call("XGROUP", "CREATE", KEY, "g", 0)
     assert client.call("XLEN", KEY) == length and client.call("XPENDING", KEY, "g")[0] == pending
+
+
+def test_xautoclaim_has_the_same_greatest_count_as_in_redis() -> None:
+    client = Clients().client()
+    client.call("XGROUP", "CREATE", "events", "group", 0, "MKSTREAM")
+    claim = ("XAUTOCLAIM", "events", "group", "me", 0, 0, "COUNT")
+    assert client.call(*claim, 2**59 - 1) == [b"0-0", [], []]
+    assert client.call(*claim, 2**59).startswith("ERR COUNT must be > 0")

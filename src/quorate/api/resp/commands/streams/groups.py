@@ -35,6 +35,8 @@ _NO_KEY: Final = (
     "create an empty stream automatically."
 )
 _CLAIM_NUMBERS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT")
+_AUTOCLAIM_COUNT_MAX: Final = (1 << 59) - 1
+"""As in Redis."""
 _AUTOCLAIM_COUNT: Final = 100
 
 
@@ -163,7 +165,7 @@ async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
     idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first, given = bound(arguments[5], high=False), options(arguments[6:], (b"JUSTID",), (b"COUNT",))
     count = number(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
-    if count < 1:
+    if not 0 < count <= _AUTOCLAIM_COUNT_MAX:
         raise CallerError("COUNT must be > 0")
     how = Claim(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)
 
