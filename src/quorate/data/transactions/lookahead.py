@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from quorate.core import limits
 from quorate.core.store import GetResult, got
 from quorate.data.keys import Key
-from quorate.data.session import Session
+from quorate.data.session import Session, size_of
 from quorate.data.transactions.workspace import Workspace
 
 S = TypeVar("S", bound=Session)
@@ -32,6 +32,7 @@ class Lookahead:
         self._workspace = workspace
         self._blind_guesses_left = _GROWTH**misses if misses else 0
         self._guesses: dict[Key, GetResult] = {}
+        self._guessed_bytes = 0
         self._scratch: Workspace | None = None
         self.has_missed = False
 
@@ -49,6 +50,8 @@ class Lookahead:
             return None
         database = session.database
         for key in keys:
+            if self._guessed_bytes + (self._scratch.string_bytes if self._scratch else 0) > limits.COMMAND_BYTES_MAX:
+                return None
             if key not in self._guesses:
                 self._guesses[key] = workspace.reads.get(key) or self._guess(session, key)
         if self._scratch is None:
@@ -66,4 +69,5 @@ class Lookahead:
         transactions = session.database.store.transactions()
         found = transactions.guess(key) if transactions is not None and transactions.can_guess() else None
         self._blind_guesses_left -= found is None
+        self._guessed_bytes += 0 if found is None else size_of(found)
         return found or _ABSENT

@@ -97,6 +97,9 @@ class Workspace:
         """Effects outside the store, such as messages. They are called only if this attempt commits."""
         self.missing_pages: list[PagesMissing] = []
         """The same for pages, but the keys are not read again."""
+        self.string_bytes = 0
+        """The size of the last string that was written to each key, together."""
+        self._string_sizes: dict[Key, int] = {}
         self._fetched = fetched or Fetched(lambda: 0.0)
         self._draws = 0
         self._writes: list[PutRequest] | None = None
@@ -327,6 +330,9 @@ class Workspace:
             return result
         for savepoint in self._savepoints:
             savepoint.setdefault(key, before)
+        if request.value:
+            self.string_bytes += len(request.value) - self._string_sizes.get(key, 0)
+            self._string_sizes[key] = len(request.value)
         if cells is not None and names is not None and value.record is not None:
             cells.take_edits(value.record, names)
         draft = before._replace(cell_list=cells, edits=0 if cells is None else cells.edits)

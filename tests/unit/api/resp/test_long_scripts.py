@@ -11,6 +11,7 @@ from quorate.api.resp.scripting import sandbox
 from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import Scripts
 from quorate.core import limits
+from quorate.data.transactions import lookahead
 from tests.unit.isolated_sessions import Client, Clients
 
 PROMOTE = """
@@ -150,8 +151,9 @@ def test_a_long_script_in_a_transaction_and_another_database() -> None:
         "while true do pcall(function() while true do redis.call('PING') end end) end",
         "string.gsub('a', 'a', function() redis.call('PING') end)",
         "local large = ('x'):rep(2^20) for _ = 1, 200 do redis.call('SET', KEYS[1], large) end",
+        "local large = ('x'):rep(2^20) for _ = 1, 200 do pcall(redis.call, 'ECHO', large) redis.call('PING') end",
     ],
-    ids=["endless", "endless commands", "endless in pcall", "cannot pause", "too much data"],
+    ids=["endless", "endless commands", "endless in pcall", "cannot pause", "too much data", "too much data in pcall"],
 )
 def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
@@ -159,3 +161,30 @@ def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: p
     assert "the script has run for too long" in answer(client, "EVAL", COUNT + rest, 1, "n")
     assert client.call("GET", "n") is None
     assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
+
+
+def test_the_arguments_of_a_command_are_measured_before_they_are_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lua holds a repeated string once."""
+    called, reply_to = [], ScriptCalls.reply_to
+    monkeypatch.setattr(ScriptCalls, "reply_to", lambda *given: called.append(1) or reply_to(*given))
+    script = "local all = {('x'):rep(2^20)} for n = 2, 70 do all[n] = all[1] end redis.call('ECHO', unpack(all))"
+    assert "too long" in answer(Clients().client(), "EVAL", script, 0)
+    assert not called
+
+
+def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TRANSACTION_BYTES_MAX", 10_000)
+    client, keys = Clients().client(), [f"k{number}" for number in range(20)]
+    script = COUNT + "for n = 2, #KEYS do redis.call('SETRANGE', KEYS[n], 1000, 'x') end return 1"
+    assert "writes at most" in answer(client, "EVAL", script, 20, *keys)
+    assert client.call("EXISTS", *keys) == 0
+    assert answer(client, "EVAL", script, 20, "n", *["same"] * 19) == 1
+
+
+def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    client, guessed, guess = Clients().client(), [], lookahead.Lookahead._guess
+    client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
+    monkeypatch.setattr(limits, "COMMAND_BYTES_MAX", 10_000)
+    monkeypatch.setattr(lookahead.Lookahead, "_guess", lambda *given: guessed.append(1) or guess(*given))
+    assert "use fewer" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
+    assert 0 < len(guessed) < 50

@@ -288,3 +288,23 @@ def test_time_and_json() -> None:
     given = {"n": 1, "list": ['\u00e9\n"/', {"deep": [True, False]}], "text": "\U0001f600", "none": None}
     answer = json.loads(evaluate(body, 0, json.dumps(given)))
     assert answer == {**given, "n": 2, "list": [*given["list"], None]}  # type: ignore[misc]
+
+
+@pytest.mark.parametrize(
+    ("setting", "action", "changed", "usual"),
+    [
+        ("encode_keep_buffer(false)", "cjson.encode_keep_buffer", [1, None], [1, 1]),
+        ("encode_max_depth(1)", "cjson.encode, {{1}}", [None, b"Cannot serialise, excessive depth"], [1, b"[[1]]"]),
+        ("decode_max_depth(1)", "cjson.decode, '[[1]]'", [None, b"Found too many nested data structures"], [1, [[1]]]),
+        (
+            "encode_invalid_numbers(true)",
+            "cjson.encode, {0/0, -1/0}",
+            [1, b"[nan,-inf]"],
+            [None, b"Cannot serialise number: must not be NaN or Inf"],
+        ),
+    ],
+)
+def test_a_setting_of_cjson_lasts_for_one_script(setting: str, action: str, changed: object, usual: object) -> None:
+    client = Clients().client()
+    assert client.call("EVAL", f"cjson.{setting} return {{pcall({action})}}", 0) == changed
+    assert client.call("EVAL", f"return {{pcall({action})}}", 0) == usual

@@ -10,7 +10,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
 from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel, publish
-from quorate.core import steps
+from quorate.core import limits, steps
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
@@ -54,6 +54,10 @@ class ScriptCalls:
             connection.database, self._call.in_script = selected, False
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
+        """Raises `CallerError` to stop the script."""
+        assert self._call.workspace is not None, "a script is a transaction"
+        if self._call.workspace.string_bytes > limits.TRANSACTION_BYTES_MAX:  # SETRANGE and SETBIT make large values.
+            raise CallerError(f"a script writes at most {limits.TRANSACTION_BYTES_MAX // MIB} MiB; use several scripts")
         if self._database != self._call.connection.database:  # The connection's other commands must not see it.
             return self.reply_to(arguments, resp3)
         self._call.resp3 = resp3

@@ -6,11 +6,17 @@ local floor, huge, min = math.floor, math.huge, math.min
 local find, match, gsub, sub = string.find, string.match, string.gsub, string.sub
 local byte, char, format, concat = string.byte, string.char, string.format, table.concat
 
-local DEPTH_MAX = 100
+local DEPTH_MAX = 1000
 -- The hook cannot interrupt one search. No script could convert a text of this size within its time.
 local TEXT_BYTES_MAX = 4194304
 local LONG = 65536
 local null = newproxy(false)
+
+-- Redis keeps these settings for later scripts. Here each run starts afresh, because each node has its own Lua state.
+local DEFAULTS = {
+  encode_max_depth = DEPTH_MAX, decode_max_depth = DEPTH_MAX, encode_keep_buffer = true, encode_invalid_numbers = false,
+}
+local settings = DEFAULTS
 
 local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n",
   ["\r"] = "\\r", ["\t"] = "\\t" }
@@ -54,16 +60,18 @@ local function to_json(value, parts, depth)
     parts[#parts + 1] = json_text(value)
   elseif kind == "number" then
     if value ~= value or value == huge or value == -huge then
-      error("Cannot serialise number: must not be NaN or Inf", 0)
+      local invalid = settings.encode_invalid_numbers or error("Cannot serialise number: must not be NaN or Inf", 0)
+      parts[#parts + 1] = invalid == "null" and "null" or value ~= value and "nan" or value > 0 and "inf" or "-inf"
+    else
+      parts[#parts + 1] = format("%.14g", value)
     end
-    parts[#parts + 1] = format("%.14g", value)
   elseif kind == "boolean" then
     parts[#parts + 1] = tostring(value)
   elseif value == nil or value == null then
     parts[#parts + 1] = "null"
   elseif kind ~= "table" then
     error("Cannot serialise " .. kind .. ": type not supported", 0)
-  elseif depth > DEPTH_MAX then
+  elseif depth >= settings.encode_max_depth then
     error("Cannot serialise, excessive depth", 0)
   else
     local length = length_of(value)
@@ -127,7 +135,6 @@ end
 local WORDS = { ["true"] = true, ["false"] = false, null = null }
 
 local function json_at(text, at, depth)
-  if depth > 1000 then error("Found too many nested data structures", 0) end
   at = find(text, "[^ \t\r\n]", at) or bad_json(at)
   local letter = sub(text, at, at)
   if letter == '"' then return text_at(text, at + 1) end
@@ -137,6 +144,7 @@ local function json_at(text, at, depth)
     word = match(text, "^%-?[%d][%d%.eE%+%-]*", at)
     return tonumber(word) or bad_json(at), at + #word
   end
+  if depth >= settings.decode_max_depth then error("Found too many nested data structures", 0) end
   local found, ending, count = {}, letter == "{" and "}" or "]", 0
   at = find(text, "[^ \t\r\n]", at + 1) or bad_json(at)
   if sub(text, at, at) == ending then return found, at + 1 end
@@ -160,7 +168,7 @@ local function json_at(text, at, depth)
   end
 end
 
-return {
+local cjson = {
   null = null,
   encode = function(value)
     local parts = {}
@@ -176,3 +184,29 @@ return {
     return value
   end,
 }
+
+local SWITCHES = { [true] = true, [false] = false, on = true, off = false }
+
+local function checked(name, value)
+  if type(DEFAULTS[name]) == "number" then
+    value = tonumber(value)
+    if value and value >= 1 then return min(floor(value), DEPTH_MAX) end
+  elseif SWITCHES[value] ~= nil then
+    return SWITCHES[value]
+  elseif value == "null" and name == "encode_invalid_numbers" then
+    return value
+  end
+  error("bad argument #1 to '" .. name .. "' (invalid option)", 3)
+end
+
+for name in next, DEFAULTS do
+  cjson[name] = function(value)
+    if value ~= nil then
+      if settings == DEFAULTS then settings = setmetatable({}, { __index = DEFAULTS }) end
+      settings[name] = checked(name, value)
+    end
+    return settings[name]
+  end
+end
+
+return cjson, function() settings = DEFAULTS end

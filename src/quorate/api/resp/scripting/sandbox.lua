@@ -3,7 +3,7 @@
 -- Scripts see no function that reaches the machine, and no object of Python's. Only strings, numbers and booleans pass
 -- between Lua and Python.
 
-local from_python, files, TOO_LONG, INSTRUCTIONS_MAX, SECONDS_MAX, HELD_KIB_MAX = ...
+local from_python, files, TOO_LONG, INSTRUCTIONS_MAX, SECONDS_MAX, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX = ...
 local error, pcall, xpcall, type, tostring, tonumber, select = error, pcall, xpcall, type, tostring, tonumber, select
 local unpack, setmetatable, rawset, rawget, setfenv, loadstring = unpack, setmetatable, rawset, rawget, setfenv, loadstring
 local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, os.clock, collectgarbage
@@ -61,7 +61,8 @@ local function look()
 end
 
 -- The libraries keep the functions of `string` and `table` that they find, so `bounds` comes last.
-local bytes, replies, cjson, set_random_state = files.bytes(), files.replies(), files.cjson(stop), files.random()
+local bytes, replies, set_random_state = files.bytes(), files.replies(), files.random()
+local cjson, reset_cjson = files.cjson(stop)
 local cmsgpack, struct = files.cmsgpack(bytes), files.struct(bytes)
 files.bounds(check_time)
 
@@ -70,6 +71,7 @@ files.bounds(check_time)
 local resp3 = false  -- The running script has called setresp(3).
 local thread  -- The coroutine of a script that runs in steps.
 local open_pcalls, yielding = 0, false
+local commands_left, bytes_left = 0, 0  -- Counted here, because Python copies each argument, even a repeated one.
 
 -- Lua 5.1 cannot yield inside `pcall`. Nor can it in a metamethod, iterator or callback: that error ends the script.
 local function reply_to(arguments, count)
@@ -92,7 +94,10 @@ local function call(...)
     elseif type(argument) ~= "string" then
       return { err = "ERR Lua redis lib command arguments must be strings or integers" }
     end
+    bytes_left = bytes_left - #arguments[place]
   end
+  commands_left = commands_left - 1
+  if commands_left < 0 or bytes_left < 0 then stop() end
   local reply = reply_to(arguments, count)
   check_time()
   return (replies.value_at(reply, 1))
@@ -245,6 +250,8 @@ local function prepared(script, keys, arguments, client_resp3, random_state)
   rawset(world, "_G", read_only(world))
   setfenv(script, world)
   set_random_state(random_state)
+  reset_cjson()
+  commands_left, bytes_left = COMMANDS_MAX, SENT_BYTES_MAX
   resp3, failed_line, open_pcalls, between = false, 0, 0, INSTRUCTIONS_BETWEEN_LARGE
   return function()
     local value, parts = script(), {}

@@ -85,6 +85,8 @@ class LuaSandbox:
             SCRIPT_INSTRUCTIONS_MAX,
             SCRIPT_TIME_MS_MAX / 1000,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
+            TRANSACTION_COMMANDS_MAX,
+            TRANSACTION_BYTES_MAX,
         )
 
     def _load(self, name: str) -> Any:
@@ -123,13 +125,12 @@ class LuaSandbox:
         self.spent = True
         call, turn_ms = commands.reply_to, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX
         commands.limit_by(self.is_late)
-        paused_at, count, size = thread_time(), 0, 0
+        paused_at = thread_time()
         ends_at = paused_at + LONG_SCRIPT_MS_MAX / 1000
         step = self._turn(call, turn_ms, self._first_step, function, *self._given(invocation))
         while step[0] is None:
             arguments = [step[1][place] for place in range(1, len(step[1]) + 1)]
-            count, size = count + 1, size + sum(map(len, arguments))
-            if count > TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX or thread_time() > ends_at:
+            if thread_time() > ends_at:
                 return False, self.LATE, 0
             reply = _bounded(await commands.wait_for_reply(arguments, step[2]))
             if thread_time() > paused_at + ISOLATED_TURN_MS / 1000:
