@@ -68,7 +68,7 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
         if _is_large(keys):  # Its last attempt.
             attempts.take_ticket()
         await for_each(inner, keys, read)
-        return await attempts.are_unchanged(seen) or _is_large(keys) or None
+        return _is_large(keys) or await attempts.are_unchanged(seen) or None
 
     await _until_done(session, keys, Need.READ, attempt)
 
