@@ -283,6 +283,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=12)]
     transaction: Hash = 0
+    """In a `RESERVE`: the number of the member that runs it."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()

@@ -85,7 +85,9 @@ class Committer:
         self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
-        step = Step(RESERVE, ticket=ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
+        step = Step(
+            RESERVE, self._coordinator.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms)
+        )
         request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * most_ms, step=step)
         self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 

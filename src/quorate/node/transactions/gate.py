@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.core.intents import DONE, REFUSED
-from quorate.core.limits import CHANGES_WAITING_MAX
+from quorate.core.limits import CHANGES_WAITING_MAX, INTENT_WAIT_MS_MAX
 from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetRequest, PutRequest
 from quorate.core.transactions import APPLY, CHECK, COMMIT, DISCARD, GUARD, PREPARE, RELEASE, RESERVE, WRITE
@@ -23,6 +23,7 @@ from quorate.node.serving.key_queues import WaitingRequest
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
+_LOOK_INTERVAL_MS: Final = 250
 _BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
 _BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
 
@@ -79,7 +80,7 @@ class Gate:
         is_own = turn is not None and step is not None and turn.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
-                self._begin_turn(key, _Turn(step.ticket, [] if turn is None else turn.waiting), step.lease_ms)
+                self._begin_turn(key, _Turn(step.ticket, [] if turn is None else turn.waiting), step)
             elif turn is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, turn.waiting)
                 return False
@@ -93,13 +94,23 @@ class Gate:
             return False
         return True
 
-    def _begin_turn(self, key: bytes, turn: _Turn, lease_ms: int) -> None:
-        def on_lease_ended() -> None:
-            if self._turns.get(key) is turn:
+    def _begin_turn(self, key: bytes, turn: _Turn, step: Step) -> None:
+        """A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the member that has sent the step is connected."""
+        scheduler, holder = self._coordinator.ports.scheduler, step.transaction
+
+        def wait(left_ms: int, most_ms: int) -> None:
+            scheduler.call_later(min(left_ms, most_ms), lambda: look(left_ms - most_ms))
+
+        def look(left_ms: int) -> None:
+            if self._turns.get(key) is not turn:
+                return
+            if left_ms > 0 and self._coordinator.peers.connected(holder):
+                wait(left_ms, _LOOK_INTERVAL_MS)
+            else:
                 self._coordinator.queues.resume(key, self._end_turn(key))
 
         self._turns[key] = turn
-        self._coordinator.ports.scheduler.call_later(lease_ms, on_lease_ended)
+        wait(step.lease_ms, INTENT_WAIT_MS_MAX)
 
     def _end_turn(self, key: bytes) -> list[WaitingRequest]:
         """Those that have waited: plain writes first, then the lowest ticket."""

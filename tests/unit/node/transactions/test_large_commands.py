@@ -116,3 +116,17 @@ def test_past_the_limit_mset_is_refused_and_the_others_keep_working(cluster: Tra
     assert isinstance(client.multi([mset("new", TOO_MANY)])[0], ReplyError)
     assert client.call("MGET", *TOO_MANY) == [b"old"] * len(KEYS) + [None] * (len(TOO_MANY) - len(KEYS))
     assert client.call("DEL", *TOO_MANY) == len(KEYS)
+
+
+@pytest.mark.parametrize("dies", [True, False])
+def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies: bool) -> None:
+    for key in KEYS:
+        cluster.nodes[1].transactions().reserve((b"b", key[2:].encode()), 1, 10_000, False, lambda _: None)
+    cluster.world.run(50)
+    if dies:
+        cluster.kill(1)
+    cluster.world.run(2_000)
+    clients = {key: cluster.client(2) for key in KEYS}
+    for key, client in clients.items():
+        client.send(["SET", key, "new"])
+    assert all(client.reply() == b"OK" for client in clients.values()) == dies
