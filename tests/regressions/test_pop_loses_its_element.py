@@ -9,8 +9,8 @@ from urllib.parse import unquote_to_bytes
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.messages import ForwardPut, ForwardReply, TakeNotice, TakeNoticeReply, Write
-from quorate.node.serving.takers import AWAITED_NOTICES_MAX
+from quorate.core.changes import REMOVE_SEEN
+from quorate.core.messages import EarlyResult, ForwardPut, ForwardReply, TakeNotice, TakeNoticeReply, Write
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.node.serving.test_takes import AP, EU, US, Regions, on_key
 from tests.unit.node.serving.test_turns import disagree, hold_back, send
@@ -124,23 +124,44 @@ def test_the_error_carries_all_members_of_a_long_pop() -> None:
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
 
-@pytest.mark.parametrize("changes", [1, 100])
-def test_a_value_that_changes_after_the_notice_is_named_as_it_was_taken(changes: int) -> None:
-    cluster = Cluster()
+def change_after_each_notice(cluster: Cluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
+    """The value is the number of changes so far. Returns the notices."""
     cluster.call(cluster.first, on_key("SET @ 0"))
     transmit, notices = cluster.transmit, []
 
     def change_value(sender: int, target: int, message: Any) -> None:
         if isinstance(message, TakeNotice):
             notices.append(message)
-            if message.id and len(notices) <= changes:
+            if len(notices) <= changes:
                 send(cluster, cluster.first, on_key(f"SET @ {len(notices)}"))
-        if not isinstance(message, ForwardReply):
+        if not is_dropped(message):
             transmit(sender, target, message)
 
     cluster.transmit = change_value
-    assert taken_in(cluster.call(cluster.second, on_key("GETDEL @"))) == [b"%d" % min(changes, AWAITED_NOTICES_MAX)]
+    return notices
+
+
+def test_a_value_that_changes_after_the_notice_is_named_as_it_was_taken() -> None:
+    cluster = Cluster()
+    change_after_each_notice(cluster, 1, lambda message: isinstance(message, ForwardReply))
+    assert taken_in(cluster.call(cluster.second, on_key("GETDEL @"))) == [b"1"]
     assert cluster.call(cluster.first, on_key("GET @")) is None
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_a_value_that_keeps_changing_is_taken_as_it_was_read(is_answered: bool) -> None:
+    cluster, removals = Cluster(), []
+
+    def is_dropped(message: Any) -> bool:
+        if isinstance(message, ForwardPut) and message.request.changes[0].action == REMOVE_SEEN:
+            removals.append(message.id)
+            send(cluster, cluster.first, on_key("SET @ later"))
+        return not is_answered and isinstance(message, (ForwardReply, EarlyResult)) and message.id in removals
+
+    notices = change_after_each_notice(cluster, 100, is_dropped)
+    reply = cluster.call(cluster.second, on_key("GETDEL @"))
+    assert ([reply] if is_answered else taken_in(reply)) == [b"%d" % len(notices)]
+    assert cluster.call(cluster.first, on_key("GET @")) == b"later"
 
 
 def test_a_take_that_the_first_region_has_not_stored_names_its_element() -> None:

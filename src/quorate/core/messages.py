@@ -685,7 +685,7 @@ class TurnReply(_Reply, frozen=True, tag=222):
 
 
 class TakeNotice(_Message, frozen=True, tag=228):
-    """What the receiver's requests are about to take. With the id 0, it is not answered. From feature level 4."""
+    """What the receiver's requests are about to take. From feature level 4."""
 
     id: Count
     takes: Annotated[list[tuple[Taker, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]

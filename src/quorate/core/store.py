@@ -300,6 +300,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     """What a pop or GETDEL may have removed. Only the client's node sets it (`node.serving.takers`)."""
 
 
+KEEPS_CHANGING: Final = Failure("overloaded", "other clients keep changing the data; nothing was taken", [], 10)
 OTHER_SEGMENT: Final = "the key to begin after is in another segment"
 
 

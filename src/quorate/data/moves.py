@@ -51,10 +51,32 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         return await atomically_across(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
     require_writable(session.store, [source, target])
+    return await _with_claims(session, source, [source, target], body)
+
+
+async def take_string(session: Session, key: Key, value_of: Callable[[GetResult], bytes | None]) -> bytes | None:
+    """GETDEL as a move to the client. It takes more round trips, but writes that arrive meanwhile do not disturb it."""
+    taken: list[bytes] = []
+
+    async def read_and_remove(session: Session) -> bytes | None:
+        found = await session.get_before_write(key)
+        value = value_of(found)
+        if value is not None:
+            taken.append(value)
+            await _remove(session, key, found)
+        return value
+
+    try:
+        return await _with_claims(session, key, [key], read_and_remove)
+    except Failed as error:
+        raise Failed(replace(error.failure, taken=tuple(taken))) from None
+
+
+async def _with_claims(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
     token = int(session.database.random() * 2**53)
     asked: list[Key] = []
     try:
-        for key in sorted([source, target]):  # One order for all moves, so that no two wait for each other.
+        for key in sorted(keys):  # One order for all moves, so that no two wait for each other.
             asked.append(key)
             answer = await _ask(session, key, Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token))
             if isinstance(answer, Failure):
@@ -68,7 +90,7 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         await _release(session, asked, token)
         raise
     if source not in await _release(session, asked, token) and session.has_written:
-        session.progress = "the value was moved"
+        session.progress = "the value was removed" if len(keys) == 1 else "the value was moved"
         raise Failed(_RACED)
     return result
 

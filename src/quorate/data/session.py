@@ -115,7 +115,7 @@ class Session:
             failure = Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error))
         if self.has_written and self.workspace is None:
             message = f"{self.progress or 'a part of the command is done'}: {failure.message}"
-            return Failure("unknown", message, failure.missing, failure.retry_after_ms)
+            return replace(failure, kind="unknown", message=message)
         return failure
 
     def hold(self, size: int) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -20,11 +21,12 @@ from quorate.core.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF
 from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.core.record import Sibling
-from quorate.core.store import GetResult, KeyStore, PutRequest
+from quorate.core.store import KEEPS_CHANGING, GetResult, KeyStore, PutRequest
+from quorate.data import moves
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.rights import Need, require
-from quorate.data.session import Session
+from quorate.data.session import Failed, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
@@ -118,7 +120,12 @@ async def exchange(
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
+    try:
+        result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
+    except Failed as error:
+        if error.failure.message != KEEPS_CHANGING.message:
+            raise
+        return await moves.take_string(session, key, partial(_value, session))
     if result.before is not None:
         return _value(session, result.before)
     old = result.outcomes[0]

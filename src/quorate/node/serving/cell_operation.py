@@ -49,7 +49,7 @@ from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
-from quorate.node.serving.takers import NO_TAKER, Notices
+from quorate.node.serving.takers import Notices
 from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.records import Previous
@@ -185,8 +185,8 @@ class CellOperation:
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
 
-    def _on_notices(self, refused: list[WaitingRequest]) -> None:
-        if not refused or self._go_on_without(refused, self._coordinator.load.put_failed(NO_TAKER)):
+    def _on_notices(self, refused: list[WaitingRequest], failure: Failure) -> None:
+        if not refused or self._go_on_without(refused, failure):
             self.start()
 
     def _awaits_notices(self) -> bool:

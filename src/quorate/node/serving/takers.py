@@ -21,7 +21,7 @@ from quorate.core.cells import score_in
 from quorate.core.changes import EXCHANGE, Change, Outcome
 from quorate.core.errors import PeerError
 from quorate.core.messages import TakeNotice, TakeNoticeReply
-from quorate.core.store import Failure, PutRequest, PutResult, Taker
+from quorate.core.store import KEEPS_CHANGING, Failure, PutRequest, PutResult, Taker
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.serving.key_queues import WaitingRequest
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 TAKERS_LEVEL: Final = 4
 AWAITED_NOTICES_MAX: Final = 3
-"""For one request. The next is sent with the write, or a value that keeps changing could never be taken."""
+"""For one request. If its data has changed after each, it takes nothing, and fails with `KEEPS_CHANGING`."""
 
-NO_TAKER: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
+_NO_TAKER: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
 _NO_NOTICE: Final = "the command could not be completed in time, and nothing was taken"
 
 _Reply = Callable[[PutResult | Failure], None]
@@ -78,8 +78,7 @@ class Takers:
         if any(taker.member != self._coordinator.ports.number for taker, _ in message.takes):
             raise PeerError("a peer sent the notice of another node's pop")
         noted = [taker for taker, outcomes in message.takes if self.note(taker, outcomes)]
-        if message.id:
-            self._coordinator.peers.send(member, TakeNoticeReply(message.id, noted))
+        self._coordinator.peers.send(member, TakeNoticeReply(message.id, noted))
 
 
 class Notices:
@@ -100,19 +99,19 @@ class Notices:
                 continue
             if taker.member != own or not self._coordinator.takers.note(taker, one.outcome):
                 due[taker] = one
-        if due and all(self._counts.get(taker, 0) >= AWAITED_NOTICES_MAX for taker in due):
-            for member, notice in self._messages(0).items():
-                self._coordinator.peers.send(member, notice)
-            due.clear()
         return not due
 
     @property
     def are_due(self) -> bool:
         return bool(self._due)
 
-    def send(self, timeout_ms: int, done: Callable[[list[WaitingRequest]], None]) -> None:
-        """`done` gets the requests that must take nothing. The others have their outcomes worked out again."""
+    def send(self, timeout_ms: int, done: Callable[[list[WaitingRequest], Failure], None]) -> None:
+        """`done` gets the requests that must take nothing, and why. The others have their outcomes worked out again."""
         peers = self._coordinator.peers
+        if spent := [one for taker, one in self._due.items() if self._counts.get(taker, 0) >= AWAITED_NOTICES_MAX]:
+            self._due = {}
+            done(spent, KEEPS_CHANGING)
+            return
 
         def on_answers(answers: Answers) -> None:
             due, self._due = self._due, {}
@@ -121,7 +120,7 @@ class Notices:
                     if taker in due:
                         self._noted[taker] = due.pop(taker).outcome
                         self._counts[taker] = self._counts.get(taker, 0) + 1
-            done(list(due.values()))
+            done(list(due.values()), self._coordinator.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
 
         way_ms = peers.patience_ms([taker.member for taker in self._due])
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
