@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 
 import msgspec
@@ -175,6 +176,28 @@ def test_a_replaced_tree_stays_while_a_reader_uses_it(keeps_reading: bool):
         cluster.world.run(PAGES_KEPT_MS / 2)
         assert not keeps_reading or reader.slice(0, 1)[0].value == b"logged"
     assert node.storage.pages.keeps(reader.pages.key, reader.pages.roots[0]) == keeps_reading
+
+
+@pytest.mark.parametrize("wait_ms", [0, PAGES_KEPT_MS, 2 * DRAINED_MS])
+def test_a_snapshot_has_the_logged_pages_of_its_moment(wait_ms: int):
+    cluster, replicas = busy_hash("none", 4)
+    readers = [client(cluster, node) for node in (replicas[0], cluster.preference_list(b"k")[1][0])]
+    numbers = []
+    for reader in readers:
+        assert all(entries_of(cluster, node) for node in replicas)
+        numbers.append(reader.call("KV.SNAPSHOT", "b", "OPEN"))
+        cluster.world.run(200)
+    change(cluster, replicas[0], range(60), "later")
+    cluster.world.run(wait_ms)
+    for reader, number in zip(readers, numbers, strict=True):
+        rows, cursor = [], b""
+        for _ in range(16):  # Each reply covers at least one partition.
+            cursor, more = reader.call("KV.SNAPSHOT", "b", "READ", number, cursor.decode())
+            rows += more
+            if not cursor:
+                break
+        [(_, [(value, *_)])] = rows
+        assert list(json.loads(value).values()) == ["logged"] * 40 + ["v"] * 160
 
 
 def test_a_slow_replica_catches_up_with_the_entries_that_came_during_its_fetch():

@@ -28,6 +28,7 @@ from quorate.node.fence import Cause
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.steps import Wait
 from quorate.node.serving.coordinator import Coordinator
+from quorate.node.storage.logged_pin import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
 
 _REST_OWED_MS_MAX: Final = 400
@@ -160,7 +161,7 @@ class SnapshotPins:
         if not view.serves or coordinator.fence.broken or storage.records.damage.lost_ranges:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
-            share.pin = self._ports.engine.pin()
+            share.pin = LoggedPin(self._ports.engine.pin(), storage.pages)
         except StorageError:
             return SnapshotReply(message.id, Status.FENCED)
         partitions = range(view.ring.partitions)
