@@ -93,9 +93,11 @@ def test_soon_is_later_and_in_order(turns: Turns) -> None:
     assert turns.notes == [0, 1, 2, 3, 4]
 
 
-def test_timers_run_by_deadline(turns: Turns) -> None:
+def test_timers_run_by_deadline(turns: Turns, monkeypatch: pytest.MonkeyPatch) -> None:
+    freeze(monkeypatch)
     for delay_ms in (30, 10, 20, 0, 5):
         turns.scheduler.call_later(delay_ms, turns.note(delay_ms))
+    monkeypatch.undo()
     assert turns.notes == []
     turns.run_until_noted(30)
     assert turns.notes == [0, 5, 10, 20, 30]
