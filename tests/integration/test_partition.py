@@ -147,7 +147,7 @@ def split(sides: tuple[Side, Side], tmp_path: Path) -> Iterator[Cluster]:
     founding = found_cluster(new_id(), members, 64, "rocksdb", password=PASSWORD)
     plan = Split(tmp_path / "split", founding, True, left.name, right.name)
     write_cluster_file(plan.cluster_path, founding)
-    cluster = Cluster(plan)
+    cluster = Cluster(plan, patient=True)
     try:
         cluster.start()
         yield cluster
