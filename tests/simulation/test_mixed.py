@@ -85,6 +85,16 @@ def test_a_round_without_faults_begins_only_when_all_nodes_use_each_other() -> N
     assert run(40_000_468, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_the_first_round_of_a_delete_can_see_one_of_two_concurrent_increments() -> None:
+    assert run(56_001_170, MIXED).violations == []
+
+
+@pytest.mark.slow
+def test_a_source_that_expires_during_its_move_shows_at_a_node_with_a_slower_clock() -> None:
+    assert run(56_001_228, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

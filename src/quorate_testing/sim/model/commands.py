@@ -266,6 +266,8 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
                 raise Refused("ERR")
             if step.unfinished and key.choose.maybe():
                 return None  # Two keys do not change atomically yet, but the value is never lost.
+            if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
+                return "OK"  # The source expired before its removal. A node with a slower clock still shows it.
             _remove_moved(key)
             return "OK"
     raise ValueError(words)

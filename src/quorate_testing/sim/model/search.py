@@ -170,7 +170,9 @@ def explain(history: Sequence[Operation]) -> Verdict:
             rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
             if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
-    return verdict
+    # These stages are rarely needed, and make the search much wider.
+    wider = _Search(parts, all_stages=True).verdict()
+    return wider if wider.unexplained is None else verdict
 
 
 def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
@@ -276,7 +278,9 @@ _Recent = tuple[tuple[int, State], ...]
 class _Search:
     """Depth first. Sets of operations are bit masks."""
 
-    def __init__(self, history: Sequence[Operation]) -> None:
+    def __init__(self, history: Sequence[Operation], all_stages: bool = False) -> None:
+        """`all_stages`: a first step may also remove only some of the writes that are concurrent with it."""
+        self._all_stages = all_stages
         self._history = history = sorted(history, key=lambda one: (one.round, one.began_us))
         numbers = range(len(history))
         self._before = [_mask(i for i in numbers if i != j and must_see(history[i], history[j])) for j in numbers]
@@ -388,9 +392,11 @@ class _Search:
         stages = (state,) if known == removed else (State(added, known), state)
         first_of_round = self._first_of_round[operation.round] * COMMANDS_MAX
         missed = frozenset(fact for fact in known if fact.write >= first_of_round)
+        first = known - missed
+        if self._all_stages and operation.writes_first:
+            missed |= removed - known
         if all(fact.type == LIFETIME for fact in missed):
             return stages
-        first = known - missed
         writes = sorted({fact.write for fact in missed if fact.type != LIFETIME})
         # The coordinator may hold some of these writes. A view can combine any of the stages.
         held = [{fact for fact in missed if fact.write == write} for write in writes]
