@@ -170,6 +170,8 @@ def explain(history: Sequence[Operation]) -> Verdict:
             rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
             if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
+    if not verdict.complete:
+        return verdict
     # These stages are rarely needed, and make the search much wider.
     wider = _Search(parts, all_stages=True).verdict()
     return wider if wider.unexplained is None else verdict
@@ -356,7 +358,8 @@ class _Search:
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
             if serial:  # The bad guess may be a choice within a command, too.
                 states = list(states)
-                Random(self._restarts[round] + done).shuffle(states)
+                # With the seed of `_moves`, the same order of writes would always get the same choice.
+                Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
             for state in states:
                 stages = () if state is None else self._stages(number, state, common, recent)
                 after = (*recent, *((number, one) for one in stages))
