@@ -29,6 +29,11 @@ def test_fixed(seed: int) -> None:
 
 
 @pytest.mark.slow
+def test_an_unfinished_conversion_may_drop_a_tombstone_beside_a_live_value() -> None:
+    assert run(1_933_006_185, OPTIONS).violations == []
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(NEW // NEW_PER_TEST))
 def test_new(part: int) -> None:
     first = seed_of_the_sources() + part * NEW_PER_TEST

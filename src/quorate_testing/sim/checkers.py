@@ -88,6 +88,9 @@ def check_no_loss(
         beatable = last_write_wins and write.invoked_us <= siblings_since_us
         # One event of a write stands for all, and who has replaced one has replaced them all.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
+        # A change of `conflicts` drops a tombstone beside a live sibling, also if it is then aborted
+        # (`core.conversion.settled`). Check Z shows that what the delete has covered stays gone.
+        accounted |= last_write_wins and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
             if not dots:
