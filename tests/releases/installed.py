@@ -37,6 +37,7 @@ RELEASES = [
     Release("29def68e", has_timeout_setting=False),
     Release("a61d8466"),
     Release("6d0ffc43"),
+    Release("34e1f704"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")

@@ -9,6 +9,7 @@ directories (`server.directory.data_directory`). A level is never lowered, and a
     2   Quorate 0.2
     3   Quorate 0.3 and 0.4
     4   Quorate 0.5
+    5   Quorate 0.6
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. Programs send the range of levels that they accept as their wire version.
@@ -19,4 +20,4 @@ from __future__ import annotations
 from typing import Final
 
 FEATURE_LEVEL_MIN: Final = 1
-FEATURE_LEVEL_MAX: Final = 4
+FEATURE_LEVEL_MAX: Final = 5
