@@ -144,6 +144,19 @@ async def _each_has_its_own(bucket: Any) -> None:
     assert [one.value for one in found] == ["a", "b", "c"]
 
 
+def _assert_counts_its_requests(db: Any) -> None:
+    traffic = db._calls._session.traffic
+    assert traffic.in_flight == sum(len(connection.pending) for connection in traffic.connections)
+
+
+async def _until_nothing_is_in_flight(db: Any) -> None:
+    """A probe or a poll of the ring may be in flight at any time, and so may the request of a cancelled call."""
+    _assert_counts_its_requests(db)
+    async with asyncio.timeout(10):
+        while db._calls._session.traffic.in_flight:  # noqa: ASYNC110 - no event marks a reply.
+            await asyncio.sleep(0)
+
+
 @pytest.mark.sources
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("error", [Interrupted, KeyboardInterrupt])
@@ -176,9 +189,8 @@ def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: 
             loop.run_until_complete(_each_has_its_own(bucket))
             instruction += 3
         assert instruction > 100
-        traffic = db._calls._session.traffic
-        traffic.check(0.0)  # As the housekeeping does every second.
-        assert traffic.in_flight == 0
+        db._calls._session.traffic.check(0.0)  # As the housekeeping does every second.
+        loop.run_until_complete(_until_nothing_is_in_flight(db))
         loop.run_until_complete(db.close())
     loop.close()
 
@@ -201,9 +213,10 @@ def test_a_task_may_be_cancelled_at_any_time() -> None:
                         await asyncio.sleep(0)
                     ended = 0 if task.cancel() else ended + 1
                     await asyncio.wait([task])
+                    _assert_counts_its_requests(db)
                     await _each_has_its_own(bucket)
                     turns += 1
-            assert db._calls._session.traffic.in_flight == 0
+            await _until_nothing_is_in_flight(db)
 
     with FakeCluster(2) as cluster:
         asyncio.run(main(cluster))
@@ -216,7 +229,7 @@ def test_a_listing_may_be_left_half_way() -> None:
                 async for key in db.bucket("b").keys():
                     assert key == "k0000"
                     break
-            assert db._calls._session.traffic.in_flight == 0
+            await _until_nothing_is_in_flight(db)
 
     with FakeCluster(2) as cluster:
         cluster.values = {f"b:k{number:04}".encode(): (b"", "", 0) for number in range(3_000)}

@@ -15,6 +15,7 @@ from quorate.client.connections.sockets import SocketNode
 from quorate.client.wire.commands import get_command, ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
 from quorate.core.errors import Unavailable
+from tests.settled import eventually
 from tests.unit.client_fakes import HANG, FakeCluster
 
 
@@ -31,7 +32,8 @@ def test_threads_share_a_client() -> None:
             results = list(pool.map(work, range(8)))
         assert results == [[worker * 1_000 + n for n in range(40)] for worker in range(8)]
         assert sum(node.connections_made for node in cluster.nodes) <= 8 * 3
-        assert all(node.in_flight == 0 for node in db._calls._session.router.nodes.values())
+        nodes = db._calls._session.router.nodes.values()
+        eventually("a probe or poll has ended, too", lambda: all(node.in_flight == 0 for node in nodes))
 
 
 def test_a_late_reply_is_never_taken_for_the_next_ones() -> None:
