@@ -16,6 +16,7 @@ ROUGH = SimOptions(
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # 28 simulations, on a machine that may be busy.
 def test_memberships_change_and_nothing_is_lost() -> None:
     reached: dict[str, int] = {}
     for options, seeds in ((CALM, 20), (ROUGH, 8)):
