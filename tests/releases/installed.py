@@ -60,8 +60,9 @@ def install(release: Release) -> Release:
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
             subprocess.run(["tar", "-x", "-C", folder], input=git("archive", release.commit), check=True)
-            subprocess.run([sys.executable, "-m", "venv", folder / ".venv"], check=True)
-            pip = [release.bin / "python", "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
+            subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
+            pip = [sys.executable, "-m", "pip", "--python", release.bin / "python"]
+            pip += ["--quiet", "--disable-pip-version-check", "install"]
             locked = folder / "requirements" / "runtime.txt"
             if locked.exists():
                 subprocess.run([*pip, "--no-compile", "--require-hashes", "-r", locked], check=True)
