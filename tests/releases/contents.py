@@ -60,6 +60,11 @@ class Contents:
     def configure(nodes: Deployment, release: Release) -> None:
         nodes.run(release, "bucket", "set", "sessions", *(f"{k}={str(v).lower()}" for k, v in SESSIONS.items()))
 
+    def renew(self, nodes: Deployment) -> None:
+        """Store the forms again that last only seconds. Call this just before a stop or a backup."""
+        if self._level_4 is not None:
+            self._level_4.write_logs(nodes)
+
     def check_plain_values(
         self, nodes: Deployment, client: Release = CURRENT, node: int = 1, own_lifetimes: bool = True
     ) -> None:

@@ -23,6 +23,7 @@ def test_data_directories_open_after_a_full_stop(nodes, release):
             db.set(key, "v")
     eventually("hints are stored for n4", lambda: nodes.document(release, "hints")["hints"])
     hints = nodes.document(release, "hints")["hints"]
+    contents.renew(nodes)
     nodes.stop(3, kill=True)
     nodes.stop()
 
@@ -52,6 +53,7 @@ def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
     for bucket in BUCKETS:
         nodes.run(release, "export", bucket, f"{bucket}.jsonl")
     if contents.has_types:
+        contents.renew(nodes)
         nodes.run(release, "backup", nodes.path / "backups")
 
     begin_again()
