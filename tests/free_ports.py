@@ -2,7 +2,8 @@
 
 A port that the kernel gives (by binding port 0) lies in the range of outgoing connections: once it is let go, any
 process may get it before the test has bound it, or while a node is down. So tests take theirs from below that range,
-in blocks of `BLOCK`, and hold a lock on each block for as long as they use it.
+in blocks of `BLOCK`, and hold a lock on each block for as long as they use it. A server within the test's own
+process may use `held_port` instead.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import socket
 import tempfile
 from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -63,6 +65,18 @@ def _ports() -> Iterator[int]:
 def free_ports(count: int) -> list[int]:
     """Ports that are free now, and that no other test gets."""
     return [next(_own_ports) for _ in range(count)]
+
+
+@contextmanager
+def held_port() -> Iterator[int]:
+    """A port that refuses connections, except while the test itself listens there with `reuse_port=True`.
+
+    It stays bound, so the kernel gives it to no other test, whose server would then answer in place of a stopped one.
+    """
+    with socket.socket() as holder:
+        holder.bind(("127.0.0.1", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Afterwards, so that it gets an unused port.
+        yield holder.getsockname()[1]
 
 
 _held: list[BinaryIO] = []

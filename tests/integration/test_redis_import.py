@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -19,6 +18,7 @@ from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.main import run
 from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
+from tests.free_ports import free_ports
 from tests.patience import succeeded
 from tests.programs import find
 
@@ -27,27 +27,20 @@ StartRedis = Callable[..., tuple[Redis, int]]
 Import = Callable[[str], tuple[int, Any]]
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
-
-
 @pytest.fixture
 def start_redis(tmp_path: Path) -> Iterator[StartRedis]:
     processes: list[subprocess.Popen[bytes]] = []
 
     def start(*options: str) -> tuple[Redis, int]:
-        for _ in range(5):  # Another test may take the port first.
-            port = free_port()
-            (folder := tmp_path / f"redis{len(processes)}").mkdir()
-            command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
-            if "--cluster-enabled" in options:
-                command += ["--cluster-port", str(free_port())]
-            process = subprocess.Popen(command, executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder)
-            processes.append(process)
-            if any(b"eady to accept connections" in line for line in process.stdout or ()):
-                return Redis("127.0.0.1", port, protocol=2, socket_timeout=EVENT_TIMEOUT_S), port
-        raise AssertionError("Redis did not start")
+        port, cluster_port = free_ports(2)
+        (folder := tmp_path / f"redis{len(processes)}").mkdir()
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
+        if "--cluster-enabled" in options:
+            command += ["--cluster-port", str(cluster_port)]
+        process = subprocess.Popen(command, executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder)
+        processes.append(process)
+        assert any(b"eady to accept connections" in line for line in process.stdout or ()), "Redis did not start"
+        return Redis("127.0.0.1", port, protocol=2, socket_timeout=EVENT_TIMEOUT_S), port
 
     yield start
     for process in processes:

@@ -7,7 +7,6 @@ restart of a cluster visible.
 from __future__ import annotations
 
 import asyncio
-import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,6 +18,7 @@ import pytest
 from quorate.client.connections import dns
 from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from tests.conftest import Cluster
+from tests.free_ports import held_port
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
 from tests.unit.client_flavours import connected, unless_stalled
 
@@ -41,9 +41,8 @@ BAD_SEEDS = {
 @contextmanager
 def bad_seeds() -> Iterator[dict[str, str]]:
     """Seeds of every bad kind: address → what an error says about it."""
-    with ExitStack() as stack, socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        found = {f"127.0.0.1:{unused.getsockname()[1]}": "refused", "no-such-host.invalid:7401": "no connection"}
+    with ExitStack() as stack, held_port() as unused:
+        found = {f"127.0.0.1:{unused}": "refused", "no-such-host.invalid:7401": "no connection"}
         for reply, words in BAD_SEEDS.values():
             seed = stack.enter_context(FakeCluster(1))
             seed.nodes[0].script = lambda arguments, reply=reply: reply

@@ -13,6 +13,7 @@ from quorate.core.errors import QuorateError
 from quorate_testing.bench import processes
 from quorate_testing.bench.load import Load
 from quorate_testing.bench.processes import Cluster, ProcessLost, receive, run_phases
+from tests.free_ports import held_port
 from tests.tools.bench_fakes import FakeCluster
 
 LOAD = Load(concurrency=2, seconds=0.05, value_bytes=10, keys=4, warm_up=0.0)
@@ -20,10 +21,9 @@ LOAD = Load(concurrency=2, seconds=0.05, value_bytes=10, keys=4, warm_up=0.0)
 
 @pytest.fixture
 def nowhere() -> Iterator[Cluster]:
-    """A port that refuses all connections: it is bound, and does not listen."""
-    with socket.socket() as bound:
-        bound.bind(("127.0.0.1", 0))
-        yield Cluster(f"127.0.0.1:{bound.getsockname()[1]}", None, 200.0, b"b")
+    """A port that refuses all connections."""
+    with held_port() as port:
+        yield Cluster(f"127.0.0.1:{port}", None, 200.0, b"b")
 
 
 class OnceAllHaveEnded(list[str]):

@@ -9,12 +9,14 @@ import asyncio
 import json
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 
 import hiredis
 import msgspec
 
 from quorate.core.keyspace import slot_of_name
 from quorate.core.ring.ring import Member, Ring
+from tests.free_ports import held_port
 
 HANG = object()
 CLOSE = object()
@@ -96,10 +98,13 @@ class FakeNode:
 
     async def listen(self) -> None:
         loop = asyncio.get_running_loop()
-        self.server = await loop.create_server(lambda: _Session(self), "127.0.0.1", self.port)
-        self.port = self.server.sockets[0].getsockname()[1]
+        self.server = await loop.create_server(lambda: _Session(self), "127.0.0.1", self.port, reuse_port=True)
 
     async def shut(self) -> None:
+        for listener in self.server.sockets:
+            asyncio.get_running_loop().remove_reader(listener)
+        for _ in range(2):  # An accepted connection enters `sessions` two turns later, and must not outlive the node.
+            await asyncio.sleep(0)
         self.server.close()
         for transport in self.sessions:
             transport.abort()
@@ -144,7 +149,9 @@ class FakeCluster:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.thread.start()
+        self._held_ports = ExitStack()
         for node in self.nodes:
+            node.port = node.port or self._held_ports.enter_context(held_port())
             self.run(node.listen())
         self.ring = self.ring_of(self.nodes)
         return self
@@ -155,6 +162,7 @@ class FakeCluster:
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()
+        self._held_ports.close()
 
     def run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(10)

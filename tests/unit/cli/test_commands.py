@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import hiredis
@@ -19,6 +20,7 @@ from quorate.cli import exit_codes
 from quorate.cli.connections.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
 from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, Unavailable
+from tests.free_ports import held_port
 
 Script = Callable[[list[bytes]], bytes]
 
@@ -28,18 +30,26 @@ class ScriptedNode:
 
     def __init__(self, script: Script) -> None:
         self._script = script
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._held_port = ExitStack()
+        port = self._held_port.enter_context(held_port())
+        self._listener = socket.create_server(("127.0.0.1", port), reuse_port=True)
+        self.address = f"127.0.0.1:{port}"
         self.commands: list[list[bytes]] = []
         self.last_words = b""
         """It closes the connection when it has answered this command."""
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 
+    def stop(self) -> None:
+        """Refuse connections from now on."""
+        if self._listener.fileno() >= 0:
+            self._listener.shutdown(socket.SHUT_RDWR)
+            self._listener.close()
+            self._thread.join()
+
     def close(self) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
-        self._thread.join()
+        self.stop()
+        self._held_port.close()
 
     def _serve(self) -> None:
         while True:

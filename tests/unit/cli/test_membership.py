@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import socket
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,6 +14,7 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
 from quorate.core.errors import Unavailable
+from tests.free_ports import held_port
 from tests.unit.cli.test_commands import ScriptedNode
 
 CLUSTER_ID = "abcdef0123456789abcdef0123456789"
@@ -473,9 +473,8 @@ def test_force_names_members_and_leaves_one(
 
 
 def test_the_first_node_has_to_answer(capfd: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as closed:
-        address = f"127.0.0.1:{closed.getsockname()[1]}"
-    assert run(["transfers", "--node", address]) == 5
+    with held_port() as port:
+        assert run(["transfers", "--node", f"127.0.0.1:{port}"]) == 5
     assert "no node answers" in capfd.readouterr().err
 
 

@@ -48,8 +48,7 @@ def test_the_node_that_was_asked_may_go_away_while_the_operator_thinks(
     gone.last_words = b"KV.PLAN"
 
     def answer(prompt: str) -> str:
-        gone.close()
-        gone.close = lambda: None  # type: ignore[method-assign]
+        gone.stop()
         return "y"
 
     monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
