@@ -7,10 +7,9 @@ starting a node where one is already running.
 from __future__ import annotations
 
 import json
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final
 
-from quorate.cli.connections.tls import tls_context
+from quorate.cli.connections.http import http_get
 from quorate.core.wire.address import join_address
 from quorate.server.cluster.identity import http_default
 from quorate.server.settings.addresses import LOOPBACK, parse_address
@@ -38,21 +37,10 @@ def advice(address: str) -> str:
 
 def _readiness(address: str) -> str | None:
     """Why the node whose HTTP port is `address` is not ready; empty if it is; None if no node answers there."""
-    host, port = parse_address(address)
-    tls = tls_context()
-    connection = (
-        HTTPConnection(host, port, timeout=_TIMEOUT_S)
-        if tls is None
-        else HTTPSConnection(host, port, timeout=_TIMEOUT_S, context=tls)
-    )
     try:
-        connection.request("GET", "/readyz")
-        response = connection.getresponse()
-        document = json.loads(response.read(_BYTES_MAX))
-    except (OSError, HTTPException, ValueError):
+        document = json.loads(http_get(address, "/readyz", _TIMEOUT_S, _BYTES_MAX))
+    except ValueError:
         return None
-    finally:
-        connection.close()
     if not isinstance(document, dict):
         return None
     if document == {"status": "ok"}:

@@ -217,13 +217,10 @@ def export_command(
     name, patience = bucket_bytes(bucket), Patience(patience_s)
     access = partial(ClusterAccess, node, password, patience.attempt_ms)
     with _written(file) as out:
-        count, warnings = asyncio.run(_export(access, name, out, file is None, accepts_partial, concurrency, patience))
+        count = asyncio.run(_export(access, name, out, file is None, accepts_partial, concurrency, patience))
     if as_json:
-        document = {"bucket": bucket, "keys": count, **({"warnings": warnings} if warnings else {})}
-        click.echo(json.dumps(document), err=file is None)
+        click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
     else:
-        for text in warnings:
-            click.echo(f"warning: {text}", err=True)
         click.echo(f"exported {count} keys", err=True)
 
 
@@ -235,8 +232,8 @@ async def _export(
     accepts_partial: bool,
     concurrency: int,
     patience: Patience,
-) -> tuple[int, list[str]]:
-    """How many keys were written, and the warnings."""
+) -> int:
+    """How many keys were written."""
     terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
 
     def on_page(done: int) -> None:
@@ -254,18 +251,17 @@ async def _export(
 
         if await must_be_whole():
             with _spooled(write) if is_stream else contextlib.nullcontext(out) as file:
-                whole = WholeExport(access, name, file, patience, concurrency, on_page)
-                count, warnings = await whole.run(), whole.warnings
+                count = await WholeExport(access, name, file, patience, concurrency, on_page).run()
         else:
             exporter = Exporter(source, patience, concurrency, on_page, partial(access.part, name))
             async for line in exporter.lines():
                 write(marked(line))
             if await must_be_whole():
                 raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
-            count, warnings = exporter.keys, []
+            count = exporter.keys
     if terminal:
         click.echo("\r", nl=False, err=True)
-    return count, warnings
+    return count
 
 
 @contextlib.contextmanager

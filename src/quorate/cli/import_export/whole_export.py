@@ -4,6 +4,7 @@ From feature level 4 it reads a snapshot (`core.snapshots`), and starts again if
 bucket until two passes find the same versions, or once if no transaction has ever written several of its keys.
 
 The passes list deleted keys too, because a key may exist only between two listings. That takes one node of Quorate 0.5.
+Without one, a pass counts only if no transaction ran meanwhile (`old_nodes`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.export_format import Value, marked, write_line
 from quorate.cli.import_export.exporter import Exporter, lines_in_parts
+from quorate.cli.import_export.old_nodes import OldNodes
 from quorate.core.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 
 ACCEPT: Final = "add --accept-partial-transactions"
@@ -30,9 +32,9 @@ _KEEPS_CHANGING: Final = (
     "the bucket keeps changing, so the export could contain a part of a transaction. Snapshots need feature level 4: "
     f"upgrade all nodes and run `quorate level raise`. Or stop the writers, or {ACCEPT}"
 )
-_ONLY_OLD_NODES: Final = (
-    "no node of Quorate 0.5 answered, so the export can miss a value that transactions moved to new keys meanwhile. "
-    "If clients do that, upgrade one node and export again"
+_OLD_NODES: Final = (
+    "{}, so the export could contain a part of a transaction. No node of Quorate 0.5 or later answers: upgrade one, "
+    f"or stop the writers, or {ACCEPT}"
 )
 
 
@@ -57,7 +59,6 @@ class WholeExport:
         self._link: Link | None = None
         self._are_old = False
         self._has_new_node = False
-        self.warnings: list[str] = []
 
     async def run(self) -> int:
         """How many keys were written. Raises `Unavailable` if they cannot be whole."""
@@ -77,8 +78,7 @@ class WholeExport:
         except Unavailable as error:
             raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
         else:
-            self.warnings += [_ONLY_OLD_NODES] * self._are_old
-            return await self._passes()
+            return await (self._quiet_pass() if self._are_old else self._passes())
         finally:
             self._disconnect()
 
@@ -117,6 +117,19 @@ class WholeExport:
             before = source.sum
         raise Unavailable(_KEEPS_CHANGING)
 
+    async def _quiet_pass(self) -> int:
+        nodes, source = OldNodes(self._access), self._access.bucket(self._bucket)
+        read_part = partial(self._access.part, self._bucket)
+        for _ in range(_PASSES_MAX):
+            self._empty()
+            before = await self._patience.call(nodes.counts)
+            exporter = Exporter(source, self._patience, self._concurrency, self._on_keys, read_part)
+            await self._write(exporter.lines())
+            objection = await self._patience.call(partial(nodes.objection, before))
+            if not objection:
+                return exporter.keys
+        raise Unavailable(_OLD_NODES.format(objection))
+
     async def _write(self, lines: AsyncIterator[bytes]) -> None:
         async for line in lines:
             self._out.write(marked(line))
@@ -128,7 +141,7 @@ class WholeExport:
     async def _ask(self, *arguments: bytes | str | int) -> Any:
         """The reply to KV.SNAPSHOT. None: no node that answers has this command."""
         await asyncio.sleep(0)  # The link blocks, and Ctrl-C takes effect here.
-        return None if self._are_old else self._command("KV.SNAPSHOT", self._bucket, *arguments)
+        return self._command("KV.SNAPSHOT", self._bucket, *arguments)
 
     def _command(self, *arguments: bytes | str | int) -> Any:
         """Keeps to one node while that answers, because only that node knows its snapshots."""
@@ -182,8 +195,6 @@ class _Versions:
 
     async def keys_page(self, prefix: Any = "", limit: int = 0, cursor: str = "") -> tuple[list[str], str]:
         page = await self._ask("KEYS", cursor)
-        if page is None:
-            return await self._source.keys_page(prefix, limit, cursor)
         return [key.decode("utf-8", "surrogateescape") for key in page[1]], page[0].decode()
 
     async def get(self, key: Any) -> Any:
