@@ -2,7 +2,8 @@
 
 Without turns, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and
 reserves its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older,
-and takes a turn away from a higher one, so transactions never wait in a cycle.
+and takes a turn away from a higher one, so transactions never wait in a cycle. An ordinary write ends a turn rather
+than miss its time limit.
 
 Turns live only in memory. Losing them costs an attempt, never correctness.
 """
@@ -14,10 +15,21 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.core.intents import DONE, REFUSED
-from quorate.core.limits import CHANGES_WAITING_MAX, INTENT_WAIT_MS_MAX
+from quorate.core.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
 from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetRequest, PutRequest
-from quorate.core.transactions import APPLY, CHECK, COMMIT, DISCARD, GUARD, PREPARE, RELEASE, RESERVE, WRITE
+from quorate.core.transactions import (
+    APPLY,
+    CHECK,
+    COMMIT,
+    DISCARD,
+    GUARD,
+    PREPARE,
+    RELEASE,
+    RESERVE,
+    WRITE,
+    is_ordinary,
+)
 from quorate.node.serving.key_queues import WaitingRequest
 
 if TYPE_CHECKING:
@@ -31,6 +43,8 @@ _BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait fo
 class _Turn(NamedTuple):
     ticket: int
     waiting: list[WaitingRequest]
+    since_ms: float
+    """Both pass on to each older ticket that takes the turn away."""
 
 
 class Gate:
@@ -69,6 +83,15 @@ class Gate:
         self._hold(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
 
+    def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
+        """When a transaction that has held the key since `since_ms` must give way, to leave the write time of its own.
+
+        Even a write with a short time limit does not stop a transaction that has only just taken the key.
+        """
+        timeout_ms: int = write.request.timeout_ms or self._coordinator.ports.options.request_timeout_ms
+        least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
+        return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
+
     def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
         if self._coordinator.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
             one.answer(_BACKING_UP)
@@ -80,9 +103,12 @@ class Gate:
         is_own = turn is not None and step is not None and turn.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
-                self._begin_turn(key, _Turn(step.ticket, [] if turn is None else turn.waiting), step)
+                last = turn or _Turn(0, [], self._coordinator.ports.clock.monotonic_ms())
+                self._begin_turn(key, _Turn(step.ticket, last.waiting, last.since_ms), step)
             elif turn is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, turn.waiting)
+                if is_ordinary(step):
+                    self._give_way_in_time(key, one, turn)
                 return False
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
@@ -111,6 +137,16 @@ class Gate:
 
         self._turns[key] = turn
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
+
+    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Turn) -> None:
+        def look() -> None:
+            turn = self._turns.get(key)
+            if turn is not None and turn.waiting is met.waiting and not write.answered:
+                self._coordinator.queues.resume(key, self._end_turn(key))
+
+        ports = self._coordinator.ports
+        wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
+        ports.scheduler.call_later(max(0.0, wait_ms), look)
 
     def _end_turn(self, key: bytes) -> list[WaitingRequest]:
         """Those that have waited: plain writes first, then the lowest ticket."""

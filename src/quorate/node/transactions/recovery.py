@@ -93,7 +93,7 @@ class Recovery:
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
-                waits_ms = [_wait_ms(intent, one, since_ms) for one in met if one.outcome.before is None]
+                waits_ms = [self._wait_ms(intent, one, since_ms) for one in met if one.outcome.before is None]
                 aborts = bool(waits_ms) and self._is_overdue(intent, since_ms, min(waits_ms))
                 verdict = await self._verdict(intent, ABORT if aborts else CHECK)
                 if verdict == OPEN:
@@ -105,6 +105,17 @@ class Recovery:
                 delay_ms = min(2 * delay_ms, _ASK_INTERVAL_MS_MAX)
             await pause(self._ports, delay_ms)
         blocked.pop(key, None)
+
+    def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
+        """How long a write waits for an open transaction, which must not make it time out."""
+        step = write.request.step if isinstance(write.request, PutRequest) else None
+        is_rival = step is not None and step.action == RESERVE
+        if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
+            return intent.patience_ms  # It has tried for long. If a rival aborted it, both might never finish.
+        wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
+        if is_rival:
+            return wait_ms
+        return min(wait_ms, self._coordinator.gate.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
         """In this node's queue, where the requests wait, even if another replica is the key's proposer by now."""
@@ -172,17 +183,6 @@ class Recovery:
 
     async def _send(self, key: bytes, step: Step) -> bool:
         return await send_to_all(self._coordinator, [_name(key)], step)
-
-
-def _wait_ms(intent: Intent, write: WaitingRequest, since_ms: float) -> float:
-    """How long a write waits for an open transaction. A large one must not make it time out."""
-    step, timeout_ms = write.request.step if isinstance(write.request, PutRequest) else None, write.ends_ms - since_ms
-    if step is not None and step.action == RESERVE and intent.patience_ms > limits.ISOLATED_MS_MAX:
-        return intent.patience_ms  # It has tried for long. If a rival aborted it, both might never finish.
-    wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
-    if intent.patience_ms < limits.COMMIT_MS_MAX:
-        return wait_ms
-    return min(wait_ms, max(timeout_ms - limits.INTENT_PATIENCE_MS, limits.INTENT_PATIENCE_MS))
 
 
 def _resolution(intent: Intent, verdict: int) -> Step:

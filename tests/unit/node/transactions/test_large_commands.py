@@ -6,10 +6,12 @@ from typing import Any
 
 import pytest
 from hiredis import ReplyError
+from msgspec.structs import replace
 
 from quorate.core import limits
+from quorate.core.changes import IF_UNCHANGED
 from quorate.core.store import Failure, PutRequest
-from quorate.core.transactions import APPLY, COMMIT, PREPARE
+from quorate.core.transactions import APPLY, COMMIT, PREPARE, CommitRequest
 from tests.unit.node.transactions.test_isolation import rounds
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -118,15 +120,68 @@ def test_past_the_limit_mset_is_refused_and_the_others_keep_working(cluster: Tra
     assert client.call("DEL", *TOO_MANY) == len(KEYS)
 
 
+def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
+    """The list gets the reply."""
+    replies: list[Any] = []
+    cluster.nodes[node].transactions().reserve((b"b", key[2:].encode()), ticket, 10_000, False, replies.append)
+    return replies
+
+
 @pytest.mark.parametrize("dies", [True, False])
 def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies: bool) -> None:
     for key in KEYS:
-        cluster.nodes[1].transactions().reserve((b"b", key[2:].encode()), 1, 10_000, False, lambda _: None)
+        reserve(cluster, 1, key, 1)
     cluster.world.run(50)
     if dies:
         cluster.kill(1)
     cluster.world.run(2_000)
-    clients = {key: cluster.client(2) for key in KEYS}
-    for key, client in clients.items():
-        client.send(["SET", key, "new"])
-    assert all(client.reply() == b"OK" for client in clients.values()) == dies
+    rivals = [reserve(cluster, 2, key, 2) for key in KEYS]
+    cluster.world.run(500)
+    assert all(rivals) == dies
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
+def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
+    reserve(cluster, 1, KEYS[0], 2)
+    cluster.world.run(50)
+    client = cluster.client(node)
+    client.send([command[0], KEYS[0], *command[1:]])
+    cluster.world.run(300)
+    reserve(cluster, 2, KEYS[0], 1)
+    assert not client.has_reply() and client.reply() in (b"OK", 1)
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("reserved_ms", [0, 550])
+def test_patient_intents_give_way_to_a_write(node: int, reserved_ms: int) -> None:
+    """The write may have spent most of its time behind the reservation."""
+    cluster, results = TransactionCluster(), list[Any]()
+    primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]
+    found, held = [reserve(cluster, 1, key, 1) for key in KEYS[:2]]
+    cluster.run_until(lambda: bool(found and held))
+    primary = replace(primary, context=found[0].context, condition=IF_UNCHANGED)
+    kept, client = cluster.stop_before(1, COMMIT), cluster.client(node)
+    client.send(["SET", KEYS[1], "other"])
+    cluster.world.run(reserved_ms)
+    cluster.nodes[1].transactions().commit(CommitRequest([primary, other], {}, 1, 4_000), results.append)
+    assert client.reply() == b"OK"
+    cluster.world.run(100)
+    for send in kept:
+        send()
+    cluster.run_until(lambda: bool(results))
+    assert client.call("MGET", *KEYS[:2]) == ([b"new", b"new"] if results[0].done else [None, b"other"])
+
+
+@pytest.mark.parametrize(("add", "pop", "end"), [(["ZADD", 1], "ZMPOP", "MIN"), (["RPUSH"], "LMPOP", "LEFT")])
+def test_a_pop_from_many_keys_is_atomic_or_refused(
+    monkeypatch: pytest.MonkeyPatch, add: Any, pop: str, end: str
+) -> None:
+    cluster, keys = TransactionCluster(), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
+    client, other = cluster.client(1), cluster.client(2)
+    client.send([pop, len(keys), *keys, end])
+    cluster.world.run(10)
+    other.multi([(add[0], key, *add[1:], "job") for key in (keys[0], keys[-1])])
+    assert (client.reply() or [b"b:0"])[0] == b"b:0"
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(keys) - 1)
+    assert "at most" in str(client.call(pop, len(keys), *keys, end)) and client.call("EXISTS", keys[-1]) == 1

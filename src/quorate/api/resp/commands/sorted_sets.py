@@ -16,7 +16,6 @@ from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.core.cells import SORTED_SET
 from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.core.errors import CallerError
-from quorate.core.limits import ATOMIC_COMMAND_KEYS_MAX
 from quorate.data import slices
 from quorate.data.failures import Failed
 from quorate.data.keys import require_lasting_kind
@@ -114,8 +113,8 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, MIN or MAX must stand")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
     keys = [call.key(name) for name in names]
-    is_whole = len(keys) <= ATOMIC_COMMAND_KEYS_MAX and call.spans(keys)
-    if not is_whole and 1 < len(keys) <= ATOMIC_COMMAND_KEYS_MAX:
+    is_whole = call.spans(keys)
+    if not is_whole and len(keys) > 1:
         require_lasting_kind(call.store, keys)
     for part in [keys] if is_whole else [[key] for key in keys]:
         try:
