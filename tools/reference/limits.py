@@ -6,9 +6,10 @@ from typing import Final
 
 from tools.reference.markdown import document, table
 
+from quorate.adapters.storage.rocksdb_options import PINNED_BUFFERS_MAX, WRITE_BUFFER_BYTES_DEFAULT
 from quorate.api import logins
 from quorate.cli.nodes import local_cluster
-from quorate.core import buckets, limits, users
+from quorate.core import buckets, limits, snapshots, users
 from quorate.core.ring import metadata
 from quorate.node.options import NodeOptions
 from quorate.server import configuration
@@ -66,13 +67,15 @@ _REQUESTS: Final = (
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
      f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "
-     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}."),
+     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. Also limits the keys of a pop, such as `ZMPOP`."),
     ("Replies of an isolated transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
     ("Keys of an atomic `MSET`, `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
      f"With more, `MSET` is refused, and the others go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, "
      "contention can have the same effect."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
+    ("Wait of a write for a transaction", f"its time limit, less {_time(limits.INTENT_PATIENCE_MS)}",
+     f"The transaction then starts again. It may hold the key for {_time(limits.INTENT_PATIENCE_MS)} in any case."),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
     ("Script run", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
      f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),
@@ -130,6 +133,13 @@ _STORAGE: Final = (
     ("Wait for an unreachable replica", _time(limits.HINT_HOME_AWAITED_MS), "Its hints then go to the other replicas."),
     ("Record that can be repaired", _size(limits.EXCHANGE_RECORD_BYTES_MAX),
      "Only siblings from many isolated nodes can exceed it. The node logs such a record."),
+    ("Snapshots for exports", f"{snapshots.SNAPSHOTS_MAX}, and {snapshots.SNAPSHOTS_PER_BUCKET_MAX} of one bucket",
+     f"None begins while a node's snapshots and write buffers take "
+     f"{_size(PINNED_BUFFERS_MAX * WRITE_BUFFER_BYTES_DEFAULT)} of memory."),
+    ("Unread snapshot", _time(snapshots.SNAPSHOT_LEASE_MS),
+     "One that is read has no age limit. It keeps the files of its moment, unless the disk becomes full."),
+    ("Pause of transactions for a snapshot", _time(snapshots.SNAPSHOT_PAUSE_MS_MAX),
+     f"The next one waits {snapshots.SNAPSHOT_REST_FACTOR} times as long as this one took."),
     ("Backup speed", f"{_size(limits.BACKUP_BYTES_PER_S_MAX)}/s per node", ""),
     ("Free space on the backup disk", f"{limits.BACKUP_FREE_FRACTION_MIN:.0%}", "The backup stops at this point."),
 )  # fmt: skip

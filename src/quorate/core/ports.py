@@ -223,7 +223,9 @@ class Engine(Protocol):
         """Pairs with start ≤ key < end, in key order or `reverse`, as they were when the scan began."""
         ...
 
-    def pin(self) -> Pin: ...
+    def pin(self) -> Pin:
+        """Raises `Overloaded` if earlier pins hold too much memory."""
+        ...
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         """Apply all operations, or none, in order."""

@@ -41,6 +41,7 @@ from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_of, op
 from quorate.adapters.storage.rocksdb_options import (
     BLOCK_CACHE_BYTES_DEFAULT,
     FAMILY_NAMES,
+    PINNED_BUFFERS_MAX,
     STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
     purging,
@@ -49,12 +50,13 @@ from quorate.adapters.storage.rocksdb_pin import RocksDbPin
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
-from quorate.core.errors import StorageError
+from quorate.core.errors import Overloaded, StorageError
 from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
 
 log: Final = logging.getLogger("quorate.storage")
 
 _LIVE_BYTES: Final = "rocksdb.estimate-live-data-size"
+_MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
@@ -84,6 +86,7 @@ class RocksDbEngine:
         on_torn_log: Callable[[Path], None] = lambda path: None,
     ) -> None:
         self._path = path
+        self._pinned_bytes_max = PINNED_BUFFERS_MAX * write_buffer_bytes
         self._closed = False
         self._failure: StorageError | None = None
         self.damage = ""
@@ -151,6 +154,8 @@ class RocksDbEngine:
     def pin(self) -> RocksDbPin:
         if self._closed:
             self._refuse()
+        if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES) or 0) >= self._pinned_bytes_max:
+            raise Overloaded("earlier snapshots hold too much memory")
         try:
             pin = RocksDbPin(self._families[Space.DATA], self._read_failed)
         except Exception as error:

@@ -63,6 +63,8 @@ from quorate.core.ports import Space
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB
+PINNED_BUFFERS_MAX: Final = 4
+"""A pin keeps the memtables of its moment. No pin begins while all memtables take this many write buffers."""
 OPEN_FILES_MAX: Final = 256
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """More than one core can merge, so a load that needs all of it gets it."""

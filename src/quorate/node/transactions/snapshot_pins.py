@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.core.errors import StorageError
+from quorate.core.errors import Overloaded, StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
 from quorate.core.ports import Pin
@@ -162,6 +162,8 @@ class SnapshotPins:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
             share.pin = LoggedPin(self._ports.engine.pin(), storage.pages)
+        except Overloaded:
+            return SnapshotReply(message.id, Status.OVERLOADED)
         except StorageError:
             return SnapshotReply(message.id, Status.FENCED)
         partitions = range(view.ring.partitions)

@@ -125,6 +125,8 @@ class SnapshotService:
         resumed = await self._step(members, number, RESUME, paused=paused)
         if not all(member in resumed and resumed[member].done for member in paused):
             return failure("unavailable", _NOT_PAUSED, [one for one in view.other_numbers if one not in resumed])
+        if any(reply.status == Status.OVERLOADED for reply in pinned.values()):
+            return Failure("overloaded", _BUSY, [], 1_000)
         pinned = {member: reply for member, reply in pinned.items() if reply.done}
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
             return Failure("unavailable", "the ring has changed during the snapshot")

@@ -1,0 +1,27 @@
+"""What pins keep in memory."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.core.errors import Overloaded
+from quorate.core.limits import KIB, MIB
+from quorate.core.ports import Space
+
+
+def test_no_pin_begins_while_earlier_ones_hold_too_much(tmp_path: Path) -> None:
+    with closing(RocksDbEngine(tmp_path, lambda callback: callback(), write_buffer_bytes=4 * MIB)) as engine:
+        pins = []
+        with pytest.raises(Overloaded):
+            for number in range(100):
+                engine.write([(Space.DATA, b"k", bytes([number]) * 600 * KIB)])
+                pins.append(engine.pin())
+                engine._families[Space.DATA].flush()
+        assert [value[0] for pin in pins for _, value in pin.scan(b"k", b"l")] == list(range(len(pins)))
+        for pin in pins:
+            pin.close()
+        engine.pin().close()
