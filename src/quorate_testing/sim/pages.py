@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
+from quorate.core.envelope import unpack
+from quorate.core.errors import DamagedRecord
 from quorate.core.pages.layout import roots_in
 from quorate.core.pages.members import PagedMembers
 from quorate.core.pages.page_set import PageSet, Rows, children_in, rows_in
@@ -26,6 +28,20 @@ def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
         return next((rows_in(encoded) for find in sources if (encoded := find(page))), None)
 
     return PageSet(b"", load)
+
+
+def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
+    """True if the node has stored or logged all pages of its record. Its cache would hide their loss from readers."""
+    try:
+        left = [] if envelope is None else roots_in(unpack(stored_key, envelope)[2])
+    except DamagedRecord:  # The node has noticed the loss.
+        return False
+    while left:
+        encoded = node.storage.pages.encoded(stored_key, left.pop())
+        if encoded is None:
+            return False
+        left += children_in(encoded)
+    return True
 
 
 def paging(options: NodeOptions, small_pages: bool) -> NodeOptions:

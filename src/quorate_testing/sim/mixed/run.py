@@ -36,7 +36,7 @@ from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.pages import paging
+from quorate_testing.sim.pages import has_whole_trees, paging
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.swarm import has_bursts
 from quorate_testing.sim.trace import Trace
@@ -157,6 +157,7 @@ class MixedSimulation:
         else:
             for subject in self._subjects:
                 self._judge(subject)
+            self._check_pages()
         return Outcome(
             seed=self.seed,
             trace_hash=self.trace.digest(),
@@ -176,6 +177,14 @@ class MixedSimulation:
         self._reached[JUDGED] = self._reached.get(JUDGED, 0) + 1
         if verdict.unexplained is not None:
             self._violations.append(Violation("model", _report(subject, verdict)))
+
+    def _check_pages(self) -> None:
+        for number, machine in self.cluster.machines.items():
+            for name in self.names() if machine.serves else ():
+                assert machine.node is not None, "it serves"
+                key = self.cluster.locate(*name)
+                if not has_whole_trees(machine.node, key, self.cluster.stored(number, key)):
+                    self._violations.append(Violation("pages", f"node {number} lacks pages of its record of {name}"))
 
     # Rounds.
 

@@ -21,6 +21,7 @@ from quorate.node.serving import cell_operation, coordinator, lifetime_operation
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.serving.moved_copies import MovedCopy
+from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
@@ -46,6 +47,16 @@ def a_reset_counts_increments_again(patches: Patches) -> None:
 )
 def a_merge_ignores_trees_of_marks(patches: Patches) -> None:
     patches.replace(mark_trees, "marked", lambda *arguments: {})
+
+
+@mutant(
+    "The log of a busy collection is removed without storing the pages that are still in use.",
+    ("pages",),
+    SimOptions(workload="mixed", features=("list", "none"), small_pages=True, seconds=120),
+    "only a paged collection that is written often has a log",
+)
+def logged_pages_are_not_stored(patches: Patches) -> None:
+    patches.replace(PageStore, "store_needed", lambda self, key: self.logs.by_key[key].needed.clear())
 
 
 @_of_model(
