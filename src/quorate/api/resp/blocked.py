@@ -28,6 +28,7 @@ from quorate.core import limits
 from quorate.core.record_types import Context
 from quorate.core.store import Failure
 from quorate.data.failures import NOT_SERVING, Failed
+from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
@@ -38,8 +39,9 @@ if TYPE_CHECKING:
 
 _WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")
-_AGAIN: Final = Failure("overloaded", "another client's pop has written another key; retry", [], 10)
-"""At feature level 1, two keys cannot change together. If the second write failed, the first element would be lost."""
+_AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
+_YIELD_MS: Final = 50
+"""How long a client waits for its turn at an earlier key. Older clients may take all that this key has."""
 _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
@@ -70,6 +72,8 @@ class Request(NamedTuple):
     """Further keys that `take` uses."""
     null: Callable[[bool], bytes] = replies.null_array
     """The reply in a transaction if there is nothing."""
+    offers: Callable[[Session, Key], Operation[bool]] | None = None
+    """Set if earlier keys have priority. True if a key has something to take."""
 
 
 class BlockedClient:
@@ -94,6 +98,9 @@ class BlockedClient:
         self._pop: Pop[Taken] | None = None
         """The attempt in flight, until its elements are delivered or put back."""
         self._waited = False
+        self._preferred: Key | None = None
+        """An earlier key that had elements during a turn. It puts off its other turns for that key, but only once."""
+        self._yields_until_ms = 0.0
         self._timed_out = False
         self._failing_since_ms: float | None = None
         self._refusal = b""
@@ -118,7 +125,7 @@ class BlockedClient:
             self._leave_lines()
             self._advance_later(POLL_MS)
         elif self._turns:
-            self._attempt([self._turns[0].key])
+            self._use_turn()
         elif not self._lines:
             self._attempt(self._request.keys)
 
@@ -163,6 +170,17 @@ class BlockedClient:
             self._refusal = replies.failure(IN_DOUBT)
         self._finish(self._refusal)
 
+    def _use_turn(self) -> None:
+        left_ms = self._yields_until_ms - self._server.clock.monotonic_ms()
+        if left_ms > 0:
+            places = [place for place, line in enumerate(self._turns) if line.key == self._preferred]
+            if not places:
+                self._advance_later(left_ms)
+                return
+            self._turns.rotate(-places[0])
+            self._yields_until_ms = 0.0
+        self._attempt([self._turns[0].key])
+
     def _attempt(self, keys: list[Key]) -> None:
         self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
         self._pop.start(partial(self._take, keys), self._on_attempt)
@@ -176,8 +194,24 @@ class BlockedClient:
         elif not self._may_take():
             raise Failed(_ENDED)
         elif not call.spans(keys) and len(workspace.writes()) > 1:
+            # At feature level 1, two keys cannot change together. If the second write failed, an element would be lost.
+            raise Failed(_AGAIN)
+        elif self._preferred is None and (earlier := await self._first_offer_before(keys[0])):
+            self._preferred, self._yields_until_ms = earlier, self._server.clock.monotonic_ms() + _YIELD_MS
             raise Failed(_AGAIN)
         return taken
+
+    async def _first_offer_before(self, key: Key) -> Key | None:
+        """One transaction may have filled several keys, and each wakes its line on its own.
+
+        These reads are outside the pop's transaction, which would otherwise store intents in their keys.
+        """
+        keys, offers = self._request.keys, self._request.offers
+        if offers is None or key == keys[0]:
+            return None
+        session, earlier = self._call.fork(), keys[: keys.index(key)]
+        found = await session.outcome(for_each(session, earlier, partial(offers, session)))
+        return None if isinstance(found, Failure) or True not in found else earlier[found.index(True)]
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
         if isinstance(result, Taken) and self._refusal:

@@ -333,3 +333,22 @@ def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypa
         worker.send(("BLPOP", "high", "low", 0))
     assert [worker.replies() for worker in workers[:2]] == [[[b"high", b"1"]], [[b"high", b"2"]]]
     assert producer.call("LRANGE", "low", 0, -1) == [b"3"]
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_keys_that_are_filled_together_serve_in_the_order_of_the_command(node: int) -> None:
+    clients = Clients(3)
+    workers, producer = [clients.client(node) for _ in range(4)], clients.client()
+    for worker in workers:
+        assert worker.together(("BLPOP", "c", "b", "a", 0)) == []
+    # The lowest key is the transaction's primary, so it wakes its line first.
+    producer.together(("MULTI",), ("RPUSH", "c", 1, 2), ("RPUSH", "b", 3), ("RPUSH", "a", 4), ("EXEC",))
+    assert [worker.replies() for worker in workers] == [[[b"c", b"1"]], [[b"c", b"2"]], [[b"b", b"3"]], [[b"a", b"4"]]]
+
+
+def test_a_client_does_not_take_an_earlier_key_from_an_older_client() -> None:
+    clients = Clients(3)
+    older, younger, producer = clients.client(1), clients.client(2), clients.client(3)
+    assert older.together(("BLPOP", "b", 0)) == younger.together(("BLPOP", "b", "a", 0)) == []
+    producer.together(("MULTI",), ("RPUSH", "b", 1), ("RPUSH", "a", 2), ("EXEC",))
+    assert (older.replies(), younger.replies()) == ([[b"b", b"1"]], [[b"a", b"2"]])

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import isfinite
 from typing import Final
 
@@ -78,7 +79,7 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
                 return Taken(reply, taken.put_back)
         return None
 
-    return Request(list(dict.fromkeys(map(call.key, names))), take, None, kind)
+    return Request(list(dict.fromkeys(map(call.key, names))), take, None, kind, offers=partial(queues.holds, kind=kind))
 
 
 def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
