@@ -29,6 +29,7 @@ CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing 
 _ATTEMPTS_MIN: Final = 3
 """Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
 _LEASE_MS_PER_KEY_MAX: Final = 30
+_LEASE_PER_AGE: Final = 4
 _TICKET_RANDOM_BITS: Final = 20
 _THRIFTY_RACES_MAX: Final = 2
 """After so many lost races, a transaction reserves all its keys, and no longer guesses."""
@@ -41,6 +42,8 @@ class Attempts:
         self._session = session
         self._database = session.database
         self._began_ms = began_ms
+        self._queued_ms = 0
+        """Its age when it last waited for a large transaction. The time limit counts from there."""
         self._count = 0
         self._reserves = reserves
         self._ticket = 0
@@ -56,7 +59,7 @@ class Attempts:
     def begin(self) -> None:
         """Begin another attempt. Raises `Failed` if there have been enough."""
         self._count += 1
-        is_late = self._waited_ms() > limits.ISOLATED_MS_MAX and self._count > _ATTEMPTS_MIN
+        is_late = self._waited_ms() - self._queued_ms > limits.ISOLATED_MS_MAX and self._count > _ATTEMPTS_MIN
         if is_late or self.lost_races >= limits.ISOLATED_ATTEMPTS_MAX:
             raise Failed(CONTENDED)
 
@@ -65,10 +68,23 @@ class Attempts:
         self._count -= self.has_guessed
         self._may_guess = self.has_guessed = False
 
-    def take_ticket(self) -> None:
-        if self.transactions is not None and self._reserves and not self._ticket:
-            began_ms = self._database.clock.wall_ms() - self._waited_ms()
-            self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
+    def take_ticket(self, last: bool = False) -> bool:
+        """`last`: as of now, whatever its age. False: it has one already, or cannot reserve keys."""
+        if self.transactions is None or not self._reserves or self._ticket:
+            return False
+        began_ms = self._database.clock.wall_ms() - (0 if last else self._waited_ms())
+        self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
+        return True
+
+    async def wait_for_turn(self, keys: Sequence[Key], among: int) -> bool:
+        """Reserve these keys before reading any: while it waits for one, an older transaction may change the others.
+
+        True if it has waited for a large transaction.
+        """
+        queued_ms = self._queued_ms
+        if self._ticket:
+            await for_each(self._session, keys, lambda key: self.read(key, among))
+        return self._queued_ms > queued_ms
 
     async def lose_race(self) -> None:
         self.lost_races += 1
@@ -85,21 +101,35 @@ class Attempts:
         is_thrifty = among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX
         guesses = self._may_guess and is_thrifty
         if transactions is not None and self._ticket and (is_contended or not is_thrifty):
-            self._reserved[key] = None
-            found = await steps.Wait[GetResult | None](
-                partial(transactions.reserve, key, self._ticket, self._lease_ms(among), guesses)
-            )
+            found = await self._reserve(key, among, guesses)
         elif transactions is not None and guesses:
             found = transactions.guess(key)
         self.has_guessed = self.has_guessed or (guesses and found is not None)
         return found or await self._session.get(key)
 
+    async def _reserve(self, key: Key, among: int, may_guess: bool) -> GetResult | None:
+        """Keeps waiting while a large transaction has the turn: an attempt would be refused."""
+        assert self.transactions is not None, "it has a ticket"
+        self._reserved[key] = None
+        while True:
+            asked_ms = self._waited_ms()
+            found = await steps.Wait[GetResult | None](
+                partial(self.transactions.reserve, key, self._ticket, self._lease_ms(among), may_guess)
+            )
+            if not asked_ms + limits.INTENT_WAIT_MS_MAX < self._waited_ms() < limits.COMMIT_MS_MAX:
+                return found
+            self._queued_ms = self._waited_ms()
+            if found is not None:
+                return found
+            await self._session.get(key)  # It fails if the replicas are the reason.
+
     def _lease_ms(self, among: int) -> int:
-        """A large transaction may need as long as it has taken so far. With less, rivals would stop each other."""
+        """A large transaction has yet to run and commit. If its lease ended before, rivals would stop each other."""
         least_ms = limits.TURN_LEASE_MS + among
         if among <= limits.FAN_OUT_REQUESTS_MAX:
             return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
-        return min(least_ms + self._waited_ms(), among * _LEASE_MS_PER_KEY_MAX, limits.COMMIT_MS_MAX)
+        needed_ms = least_ms + _LEASE_PER_AGE * self._waited_ms()
+        return min(needed_ms, among * _LEASE_MS_PER_KEY_MAX, limits.COMMIT_MS_MAX)
 
     async def confirm(self, seen: Mapping[Key, Context]) -> bool:
         """True if a majority has each of these versions."""

@@ -180,10 +180,11 @@ class _Batch:
         key_count, free_runs = len(self._keys), _FREE_RUNS_MAX
         while True:
             if len(self._keys) > key_count and free_runs:
-                key_count, free_runs = len(self._keys), free_runs - 1
+                free_runs -= 1
             else:
                 attempts.begin()
             await self._read(reads)
+            key_count = len(self._keys)
             ran = await self._run_checked(reads)
             if ran is None:
                 continue
@@ -214,7 +215,10 @@ class _Batch:
             workspace, outcomes = await self._run_with_pages(reads)
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
-                if workspace.missing_listings or not self._may_keep_reads():
+                # A lost race would be expensive. With an older ticket, it would take the turn from a rival that is
+                # running already.
+                begins_turn = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
+                if begins_turn or workspace.missing_listings or not self._may_keep_reads():
                     reads.clear()
                 return None
             writes = workspace.writes()
@@ -227,6 +231,9 @@ class _Batch:
         attempts.stop_guessing()
         reads.clear()
         return None
+
+    def _is_large(self) -> bool:
+        return len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
 
     def _may_keep_reads(self) -> bool:
         """For a run with more keys. At feature level 1, the commit would not check the keys that were only read."""
@@ -258,10 +265,11 @@ class _Batch:
             return found
 
         if not reads:
+            if self._is_large() and await self._attempts.wait_for_turn(self._locked, len(self._keys)):
+                self._keys = list(self._locked)  # Its rival has probably done the work, and still has those keys.
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
-        is_large = len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
-        spares = is_large and self._attempts.lost_races < _DECLARED_RACES_MAX
+        spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
         keys = [key for key in self._keys if key not in reads]
         reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))

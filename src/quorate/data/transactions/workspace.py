@@ -192,6 +192,9 @@ class Workspace:
         self._draws += 1
         return draws[self._draws - 1]
 
+    def has_written(self) -> bool:
+        return any(draft.written for draft in self._drafts.values())
+
     def has_written_other_than(self, key: Key) -> bool:
         return any(draft.written for other, draft in self._drafts.items() if other != key)
 

@@ -22,7 +22,7 @@ import msgspec
 from quorate.core.errors import PeerError
 from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetRequest, GetResult, PutRequest, PutResult
-from quorate.core.transactions import is_ordinary
+from quorate.core.transactions import RESERVE, is_ordinary
 from quorate.node.serving.claims import first_region_ms, needs_one_coordinator
 from quorate.node.view import Placement
 
@@ -116,7 +116,7 @@ class ForwardOperation:
         is_done = type(result) is (GetResult if type(self.request) is GetRequest else PutResult)
         if not is_done and type(result) is not Failure:
             raise PeerError(f"the answer to a {type(self.request).__name__} was a {type(result).__name__}")
-        if self.patience_ms or self.placement.spans_regions:
+        if self.patience_ms or self.placement.spans_regions or self._waits_for_turn():
             coordinator.peers.detector.on_result(member)
         else:
             coordinator.peers.detector.on_answer(member, coordinator.ports.clock.monotonic_ms() - self.sent_ms)
@@ -154,7 +154,9 @@ class ForwardOperation:
             self._retry_or_give_up()
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        return () if self.placement.spans_regions else ((self.target, self.sent_ms + self.patience_ms),)
+        if self.placement.spans_regions or self._waits_for_turn():
+            return ()
+        return ((self.target, self.sent_ms + self.patience_ms),)
 
     def on_silent(self, member: int) -> None:
         """A get is handed to another replica at once; a put, which may be under way there, when its time has come."""
@@ -167,7 +169,7 @@ class ForwardOperation:
         self._in_doubt()
         coordinator = self.coordinator
         now_ms = coordinator.ports.clock.monotonic_ms()
-        if not self.blamed:
+        if not self.blamed and not self._waits_for_turn():
             self.blamed = True
             coordinator.peers.detector.on_timeout(self.target, now_ms - self.sent_ms, now_ms)
         remaining_ms = self._remaining_ms()
@@ -180,6 +182,12 @@ class ForwardOperation:
             self._next_target()
         else:
             self.coordinator.peers.requests.remind(self.id, remaining_ms if last_third else self.attempt_ms)
+
+    def _waits_for_turn(self) -> bool:
+        """Then a late answer is no fault of the target. If the node avoided it, the turn's end would go elsewhere."""
+        request = self.request
+        step = request.step if type(request) is PutRequest else None
+        return step is not None and step.action == RESERVE
 
     def _may_retry(self) -> bool:
         """The budget protects replicas that are slow. A target that has stopped responding does no work twice."""

@@ -81,6 +81,37 @@ def test_slow_rivals_do_not_stop_each_other(monkeypatch: pytest.MonkeyPatch) -> 
     assert sorted(map(str, [found for worker in workers for found in worker.replies()])) == ["0", "0", "300"]
 
 
+def test_others_wait_for_a_slow_script_and_continue_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients, run_ms = Clients(3), 10_000
+    world, workers = clients.cluster.world, [clients.client(node) for node in (1, 2, 3)]
+    delay(workers[0], 400)
+    run, large_runs = Scripts.run_in_steps, []
+
+    async def slowly(self: Scripts, digest: bytes, body: bytes, invocation: Any, commands: ScriptCalls) -> bytes:
+        reply = await run(self, digest, body, invocation, commands)
+        if reply == b":400\r\n":
+            large_runs.append(reply)
+            await commands.pause(run_ms)
+        return reply
+
+    monkeypatch.setattr(Scripts, "run_in_steps", slowly)
+    unused = [f"unused{number}" for number in range(12)]
+    for worker in workers:
+        worker.send(("EVAL", PROMOTE, 14, "delayed", "waiting", *unused))
+        world.run(100)
+    world.run(run_ms + 200)
+    producers = [clients.client(node) for node in (1, 2, 3)]
+    for number, producer in enumerate(producers):
+        script = "redis.call('INCR', KEYS[1]) return redis.call('RPUSH', KEYS[2], 'new')"
+        producer.send(("EVAL", script, 14, f"added{number}", "waiting", *unused))
+    for _ in range(run_ms // 100 + 5):
+        world.run(100)
+        assert not any(node.peers.detector.suspects for node in clients.cluster.nodes.values())
+    assert [worker.replies() for worker in workers] == [[400], [0], [0]]
+    assert sorted(found for producer in producers for found in producer.replies()) == [401, 402, 403]
+    assert len(large_runs) == len(workers) + 1, "each finds the keys, and only one runs with them"
+
+
 @pytest.mark.parametrize("nodes", [1, 5])
 def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
     clients = Clients(nodes)
