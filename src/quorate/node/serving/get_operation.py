@@ -312,6 +312,9 @@ class GetOperation(GetTally):
             self._end()
             return
         hedging = waited_ms < retry_ms
+        if self._hangs_on_stragglers(hedging):
+            self._settle()
+            return
         if (
             not self.answered
             and waited_ms >= hedge_ms
@@ -322,6 +325,15 @@ class GetOperation(GetTally):
             self._ask(self.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms
         coordinator.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
+
+    def _hangs_on_stragglers(self, hedging: bool) -> bool:
+        """True if a replica of a register has given no vote, and the rest are late. A proposer does not need those."""
+        if not self.bucket.serialised or self.answered or self.unasked:
+            return False
+        if len(self.answers) + len(self.awaited) >= len(self.placement.replicas):
+            return False
+        silent = self.coordinator.peers.detector.silent
+        return not hedging or all(member in silent for member in self.awaited)
 
     def _may_ask(self, hedging: bool) -> bool:
         """Is another member left to ask? One whose copy is being filled is no hedge: others may know more."""
