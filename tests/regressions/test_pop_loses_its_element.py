@@ -1,4 +1,7 @@
-"""A pop or GETDEL in an always-writable bucket replied UNKNOWN, and its element was gone without a trace."""
+"""A pop or GETDEL in an always-writable bucket replied UNKNOWN, and its element was gone without a trace.
+
+At feature level 4, the error has the element. From level 5, the node learns the outcome (`test_doubts.py`).
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ def faults_of(cluster: Cluster, origin: int) -> dict[str, tuple[Callable[[], obj
 def test_whenever_a_fault_begins_the_element_stays_or_reaches_the_client(
     creation: str, take: str, wanted: list[bytes], origin: str
 ) -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     node, codes = getattr(cluster, origin), set()
     for name, (begin, end) in faults_of(cluster, node).items():
         for delay_ms in range(24):
@@ -73,7 +76,7 @@ def test_whenever_a_fault_begins_the_element_stays_or_reaches_the_client(
 
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 def test_a_take_that_loses_its_turn_names_its_element(creation: str, take: str, wanted: list[bytes]) -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     cluster.call(cluster.first, on_key(creation))
     disagree(cluster)
     let_go = hold_back(cluster, cluster.first, Write)
@@ -87,7 +90,7 @@ def test_a_take_that_loses_its_turn_names_its_element(creation: str, take: str, 
 
 @pytest.mark.parametrize("late", [ForwardPut, TakeNotice])
 def test_a_take_that_was_reported_as_not_done_is_not_done_later(late: type) -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second if late is ForwardPut else cluster.first, (late, ForwardReply))
     assert str(cluster.call(cluster.second, on_key("GETDEL @"))).startswith("UNAVAILABLE")
@@ -96,7 +99,7 @@ def test_a_take_that_was_reported_as_not_done_is_not_done_later(late: type) -> N
 
 
 def test_a_silent_taker_leaves_the_element_to_other_clients() -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     cluster.call(cluster.first, on_key("SADD @ job"))
     hold_back(cluster, cluster.fallback, TakeNoticeReply)
     send(cluster, cluster.fallback, on_key("SPOP @"))
@@ -105,7 +108,7 @@ def test_a_silent_taker_leaves_the_element_to_other_clients() -> None:
 
 @pytest.mark.parametrize("value", [b"", bytes(range(256)) * 100 + b"; taken=,"], ids=["empty", "binary"])
 def test_the_error_carries_any_value_whole(value: bytes) -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     ports = cluster.ports[cluster.second]
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
     hold_back(cluster, cluster.first, ForwardReply)
@@ -115,7 +118,7 @@ def test_the_error_carries_any_value_whole(value: bytes) -> None:
 
 
 def test_the_error_carries_all_members_of_a_long_pop() -> None:
-    cluster, members = Cluster(), {b"m%d" % number for number in range(3_000)}
+    cluster, members = Cluster(level=4), {b"m%d" % number for number in range(3_000)}
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}"))
     delivered = cluster.call(cluster.second, on_key("SPOP @ 1400"))
     hold_back(cluster, cluster.first, ForwardReply)
@@ -142,7 +145,7 @@ def change_after_each_notice(cluster: Cluster, changes: int, is_dropped: Callabl
 
 
 def test_a_value_that_changes_after_the_notice_is_named_as_it_was_taken() -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     change_after_each_notice(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert taken_in(cluster.call(cluster.second, on_key("GETDEL @"))) == [b"1"]
     assert cluster.call(cluster.first, on_key("GET @")) is None
@@ -150,7 +153,7 @@ def test_a_value_that_changes_after_the_notice_is_named_as_it_was_taken() -> Non
 
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_a_value_that_keeps_changing_is_taken_as_it_was_read(is_answered: bool) -> None:
-    cluster, removals = Cluster(), []
+    cluster, removals = Cluster(level=4), []
 
     def is_dropped(message: Any) -> bool:
         if isinstance(message, ForwardPut) and message.request.changes[0].action == REMOVE_SEEN:
@@ -165,7 +168,7 @@ def test_a_value_that_keeps_changing_is_taken_as_it_was_read(is_answered: bool) 
 
 
 def test_a_take_that_the_first_region_has_not_stored_names_its_element() -> None:
-    cluster = Regions()
+    cluster = Regions(level=4)
     cluster.call(2, on_key("SET @ job; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
     assert taken_in(cluster.call(2, on_key("GETDEL @"))) == [b"job"]
@@ -179,7 +182,7 @@ def test_a_region_that_does_not_store_the_bucket_takes() -> None:
 
 
 def test_a_take_that_meets_a_change_to_conflicts_none_takes_nothing() -> None:
-    cluster = Cluster()
+    cluster = Cluster(level=4)
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second, ForwardPut)
     send(cluster, cluster.second, on_key("GETDEL @"))

@@ -27,6 +27,7 @@ from quorate.core.indexes.feeds import FeedEntry, Position
 from quorate.core.indexes.queries import Entry, Place, Span
 from quorate.core.limits import (
     BLOCK_RECORDS_MAX,
+    CHANGES_MAX,
     CHANGES_WAITING_MAX,
     COLLECT_ENTRIES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -38,6 +39,7 @@ from quorate.core.limits import (
     PAGE_ENTRY_BYTES_MAX,
     PAGES_ASKED_MAX,
     PAGES_PUSHED_MAX,
+    RECEIPT_SPANS_MAX,
     SLOTS,
 )
 from quorate.core.membership.gossip import GossipMessage
@@ -65,9 +67,10 @@ from quorate.core.ranges import (
     Text,
     WaitMs,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, Context, PageId
+from quorate.core.record_types import NO_BALLOT, Ballot, CellName, Context, PageId
 from quorate.core.snapshots import SNAPSHOT_ROWS_MAX
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult, Taker
+from quorate.core.takes import Receipt, Take
 from quorate.core.transaction_traces import Traces
 
 
@@ -674,6 +677,8 @@ class TurnEnd(_Message, frozen=True, tag=221):
     number: Count
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """An HLC time after the sender's write."""
+    is_in_doubt: bool = False
+    """A taker may not know whether it has got its data (`core.takes`)."""
 
 
 class TurnReply(_Reply, frozen=True, tag=222):
@@ -682,6 +687,8 @@ class TurnReply(_Reply, frozen=True, tag=222):
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""
     digest: Hash = 0
+    needs_receipts: bool = False
+    """An earlier turn may have left a take in doubt (`core.takes`)."""
 
 
 class TakeNotice(_Message, frozen=True, tag=228):
@@ -689,12 +696,42 @@ class TakeNotice(_Message, frozen=True, tag=228):
 
     id: Count
     takes: Annotated[list[tuple[Taker, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
+    versions: Annotated[list[Take], Meta(max_length=CHANGES_WAITING_MAX)] = []
+    """One for each of `takes`, from feature level 5."""
+    sides: Annotated[list[Homes], Meta(max_length=8)] = []
+    """The replicas that grant the sender its turns."""
 
 
 class TakeNoticeReply(_Message, frozen=True, tag=229):
     id: Count
     noted: Annotated[list[Taker], Meta(max_length=CHANGES_WAITING_MAX)]
     """The other requests have ended, and must take nothing."""
+
+
+Receipts = Annotated[list[Receipt], Meta(max_length=RECEIPT_SPANS_MAX)]
+
+
+class ReceiptsWrite(_Message, frozen=True, tag=230):
+    """Keep these receipts (`core.takes`). From feature level 5."""
+
+    id: Count
+    key: StorageKey
+    receipts: Receipts
+
+
+class ReceiptsAsk(_Message, frozen=True, tag=231):
+    """Ask for the receipts about these names that have arrived in the last `age_ms`. From feature level 5."""
+
+    id: Count
+    key: StorageKey
+    names: Annotated[list[CellName], Meta(max_length=CHANGES_MAX)]
+    age_ms: Count
+
+
+class ReceiptsReply(_Reply, frozen=True, tag=232):
+    """`NOT_READY`: some receipts may be missing."""
+
+    receipts: Receipts = []
 
 
 class Stopping(_Message, frozen=True, tag=62):
@@ -1001,6 +1038,9 @@ Message = (
     | TurnReply
     | TakeNotice
     | TakeNoticeReply
+    | ReceiptsWrite
+    | ReceiptsAsk
+    | ReceiptsReply
     | Stopping
     | DroppedAsk
     | DroppedReply

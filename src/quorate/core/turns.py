@@ -16,6 +16,9 @@ Of requests that were refused, the oldest is next. Otherwise a busy coordinator 
 A command that takes data (a pop, GETDEL, a move) is refused without a turn, because two clients could get the same.
 With several regions it needs a second turn, in the first region (`node.serving.first_region`).
 
+A turn that expires, or whose write fails, may leave a pop or GETDEL in doubt. Later holders then leave receipts
+(`core.takes`).
+
 Grants are kept in memory. A node that has restarted grants nothing for `HOLD_MS`.
 
 Rejected: handing all keys over when a node returns (a paused node does not know that it was away); repeating a write
@@ -28,6 +31,7 @@ from typing import Final
 
 from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_lifetime
+from quorate.core.takes import RECEIPTS_KEPT_MS
 
 TURNS_LEVEL: Final = 3
 
@@ -98,6 +102,9 @@ class TurnTable:
         """The last refused request of each key, kind and member."""
         self.expired_until = 0
         """No holder whose grant was taken over writes with a later HLC time."""
+        self._in_doubt: dict[bytes, float] = {}
+        """Until when each key needs receipts, in the order of their doubts."""
+        self._all_in_doubt_ms = float("-inf")
 
     def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
         """Grant the turn for `hold_ms`, or note that `asked` waits. A distant node needs a round trip to ask again."""
@@ -113,7 +120,7 @@ class TurnTable:
         if asked.is_granted:
             for one in rivals:
                 if one.ends_ms <= now_ms:
-                    self._take_over(one)
+                    self._take_over(one, now_ms)
         else:
             self._refused[place] = asked
         asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
@@ -121,13 +128,33 @@ class TurnTable:
         self._by_key.setdefault((asked.key, asked.kind), {})[name] = asked
         return asked.is_granted
 
-    def end(self, member: int, number: int) -> bool:
+    def end(self, member: int, number: int, is_in_doubt: bool = False, now_ms: float = 0.0) -> bool:
         """Returns whether the turn was granted, and has not been taken over."""
         grant = self._all.get((member, number))
         if grant is None:
             return False
+        if is_in_doubt:
+            self._doubt(grant, now_ms)
         self._remove(grant)
         return grant.is_granted
+
+    def needs_receipts(self, granted: Grant, now_ms: float) -> bool:
+        """True if an earlier turn may have left a take in doubt. One of the same member may never have ended."""
+        if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
+            return True
+        writes = self._by_key.get((granted.key, WRITE)) if granted.kind <= MOVE else None
+        return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
+
+    def doubt_all(self, since_ms: float) -> None:
+        """This replica does not know how the turns before `since_ms` have ended."""
+        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + RECEIPTS_KEPT_MS)
+
+    def _doubt(self, grant: Grant, now_ms: float) -> None:
+        until_ms = grant.ends_ms + RECEIPTS_KEPT_MS
+        self._in_doubt[grant.key] = max(until_ms, self._in_doubt.pop(grant.key, until_ms))
+        oldest = next(iter(self._in_doubt))
+        if self._in_doubt[oldest] <= now_ms or len(self._in_doubt) > GRANTS_MAX:
+            self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
 
     def _rivals(self, asked: Grant) -> list[Grant]:
         """A coordinator puts its own writes and moves in order. It does not do that for other kinds."""
@@ -146,9 +173,11 @@ class TurnTable:
             oldest = next(iter(self._all.values()), None)
             if oldest is None or now_ms < oldest.ends_ms + KEPT_MS:
                 return
-            self._take_over(oldest)
+            self._take_over(oldest, now_ms)
 
-    def _take_over(self, grant: Grant) -> None:
+    def _take_over(self, grant: Grant, now_ms: float) -> None:
+        if grant.is_granted and grant.kind in (WRITE, TAKE):
+            self._doubt(grant, now_ms)
         if grant.is_granted:
             self.expired_until = max(self.expired_until, grant.until)
         self._remove(grant)

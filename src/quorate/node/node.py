@@ -38,6 +38,7 @@ from quorate.core.store import (
     PutRequest,
     Remedy,
 )
+from quorate.core.takes import RECEIPTS_LEVEL
 from quorate.node.fence import Cause, Fence
 from quorate.node.healing.anti_entropy import AntiEntropy
 from quorate.node.healing.block_writes import BlockWrites
@@ -166,6 +167,8 @@ class Node:
             log.info("the last stop was unclean; the log was replayed and nothing is missing")
         try:
             self.storage.trees.start()
+            if self.view.level >= RECEIPTS_LEVEL:
+                self.storage.receipts.load()
             self.filling.restore()
             self.missed.start()
             self.register_votes.start()

@@ -215,6 +215,8 @@ class ClusterView:
         """No transaction needs a register that was dropped up to this ring version (`healing.dropped_buckets`)."""
         self.conflicts_version = 0
         """The latest ring version in which this node has seen a bucket enter or leave `conflicts=none`."""
+        self.moved_version = 0
+        """The latest ring version in which this node has seen keys change their replicas."""
         self._kinds: dict[bytes, bool] = {}
         self.take_over(metadata)
 
@@ -227,6 +229,9 @@ class ClusterView:
             if before != after and not self.joint.connecting:
                 sides.append(after)
         before_this, self._sides = self._sides, sides
+        is_moving = bool(before_this) and (sides != before_this or len(sides) > 1)
+        if is_moving or not all(changes_nothing(quorum.scheme) for quorum in self.quorums):
+            self.moved_version = ring.version
         if sides != before_this or len(sides) > 1:
             return {}
         used = {quorum.scheme: True for quorum in self.quorums if changes_nothing(quorum.scheme)}

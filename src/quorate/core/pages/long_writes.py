@@ -14,6 +14,7 @@ from typing import Final
 
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.taken_spans import hands_out, spans_removed
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import ASSIGN, CLEAR, REMOVE, REMOVE_SEEN, WITHDRAW, Change, Outcome
@@ -47,6 +48,7 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rule
     outcomes: list[Outcome] = [None] * len(rehearsal.changes)
     order = LongEdit(pages, None, fanout)
     result: Record | None = None
+    rehearsal.spans = []
     while chunks is not None and (places := _next_places(chunks, record)):
         changes = tuple([rehearsal.changes[place] for place in places])
         try:
@@ -100,7 +102,10 @@ def _written(
     """The outcomes of one step, and the record if it has changed."""
     write = RecordWrite(pages, record, changes, rehearsal.event, rules, fanout)
     outcomes = write.cells.apply(changes)
-    return outcomes, write.result() if write.cells.changed else None
+    result = write.result() if write.cells.changed else None
+    if not rules.linear and hands_out(rehearsal.changes):
+        rehearsal.spans += spans_removed(write.cells.event, changes, outcomes)
+    return outcomes, result
 
 
 def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:

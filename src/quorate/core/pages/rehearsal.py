@@ -11,6 +11,7 @@ from quorate.core.record_types import TOMBSTONE, Actor, Record
 
 if TYPE_CHECKING:
     from quorate.core.causality.cell_events import Rules
+    from quorate.core.takes import Span
 
 
 class Rehearsal:
@@ -30,6 +31,8 @@ class Rehearsal:
         """None: the rehearsal is not finished, or the write cannot be divided."""
         self.result: Record | None = None
         """None: nothing has changed."""
+        self.spans: list[Span] = []
+        """Of the members that it removes from an always-writable bucket."""
 
     def builds_on(self, record: Record | None) -> bool:
         base = self.base

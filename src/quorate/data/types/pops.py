@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from quorate.core.changes import REMOVE, Change, Outcome
 from quorate.core.limits import CELLS_MAX
 from quorate.core.pages.members import Members
-from quorate.core.store import Failure
+from quorate.core.store import TAKEN_BY_ANOTHER, Failure
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
@@ -97,6 +97,8 @@ async def _remove(
     outcomes = await session.outcome(cells.change(session, key, [Change(REMOVE, name, ask) for name in names]))
     if left := taken.pop(key, frozenset()) - own:
         taken[key] = left
+    if outcomes == TAKEN_BY_ANOTHER and session.connected:
+        return []
     if isinstance(outcomes, Failure):
         raise Failed(outcomes)
     return [removed for removed in zip(names, outcomes, strict=True) if removed[1]]

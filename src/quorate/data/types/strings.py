@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,7 +21,7 @@ from quorate.core.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF
 from quorate.core.errors import CallerError
 from quorate.core.limits import COMMAND_BYTES_MAX
 from quorate.core.record import Sibling
-from quorate.core.store import KEEPS_CHANGING, GetResult, KeyStore, PutRequest
+from quorate.core.store import KEEPS_CHANGING, TAKEN_BY_ANOTHER, GetResult, KeyStore, PutRequest
 from quorate.data import moves
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
@@ -30,6 +30,9 @@ from quorate.data.session import Failed, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
+
+_TAKES_MAX: Final = 10
+"""How often GETDEL begins again because another client has got its value."""
 
 Test = Callable[[bytes | None], bool]
 """A condition on the present value. None: the key is absent."""
@@ -120,12 +123,15 @@ async def exchange(
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    try:
-        result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
-    except Failed as error:
-        if error.failure.message != KEEPS_CHANGING.message:
-            raise
-        return await moves.take_string(session, key, partial(_value, session))
+    for left in reversed(range(_TAKES_MAX)):
+        try:
+            result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
+            break
+        except Failed as error:
+            if error.failure.message == KEEPS_CHANGING.message:  # Only at feature level 4.
+                return await moves.take_string(session, key, partial(_value, session))
+            if error.failure != TAKEN_BY_ANOTHER or not left or not session.connected:
+                raise
     if result.before is not None:
         return _value(session, result.before)
     old = result.outcomes[0]

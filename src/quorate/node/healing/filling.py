@@ -81,6 +81,8 @@ class Filling:
         """Those of `partitions` that lack a few writes at most."""
         self.without_source = False
         """Some partition was filled although none of its other replicas was whole."""
+        self.refilled_ms = float("-inf")
+        """When a partition was last filled from a whole copy."""
         self.urgent = False
         """There is something to be had from a replica that can be reached."""
         self._began_ms = 0.0
@@ -254,6 +256,8 @@ class Filling:
             else:
                 compared = self.partitions.pop(partition)
                 self.without_source |= bool(compared) and not any(compared.values())
+                if any(compared.values()):
+                    self.refilled_ms = self._ports.clock.monotonic_ms()
         if partitions and not self.partitions:
             self._all_filled()
         return in_reach

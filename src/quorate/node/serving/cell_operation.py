@@ -10,7 +10,7 @@ it (`core.causality.missed_writes`).
 
 A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
 can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then. A
-pop or GETDEL is stored only when its client's node knows what it takes (`takers`).
+pop or GETDEL is stored only when its client's node knows what it takes (`handover`).
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -44,12 +44,12 @@ from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetOperation
+from quorate.node.serving.handover import Handover
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
-from quorate.node.serving.takers import Notices
 from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.records import Previous
@@ -75,10 +75,10 @@ class CellOperation:
         "_done",
         "_ends_ms",
         "_first",
+        "_handover",
         "_held",
         "_key",
         "_lasting",
-        "_notices",
         "_pages",
         "_push",
         "_read_failure",
@@ -117,7 +117,7 @@ class CellOperation:
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._rehearsals = 0
         self._turn: Turn | None = None
-        self._notices: Notices | None = None
+        self._handover: Handover | None = None
         self._lasting = -1
         """The digest of a record that W nodes hold."""
 
@@ -169,8 +169,8 @@ class CellOperation:
         except (StorageError, CallerError) as error:
             self._on_error(error)
             return
-        if self._notices is not None and self._notices.are_due:
-            self._notices.send(-(-self._left_ms() // 2), self._on_notices)
+        if self._handover is not None and self._handover.notices.are_due:
+            self._handover.notices.send(-(-self._left_ms() // 2), self._on_notices)
             return
         if record is None:
             if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
@@ -188,13 +188,6 @@ class CellOperation:
     def _on_notices(self, refused: list[WaitingRequest], failure: Failure) -> None:
         if not refused or self._go_on_without(refused, failure):
             self.start()
-
-    def _awaits_notices(self) -> bool:
-        if self._notices is None:
-            if all(one.request.taker is None for one in self._requests):
-                return False
-            self._notices = Notices(self._coordinator)
-        return not self._notices.allow(self._requests)
 
     def _awaits_turn(self) -> bool:
         """True if the turn is taken first, or again. The operation then starts again."""
@@ -366,7 +359,7 @@ class CellOperation:
     def _offer_early_result(self, operation: PutOperation) -> None:
         one = self._requests[0]
         reply: object = one.reply
-        if isinstance(reply, Forwarder) and len(self._requests) == 1 and self._turn is None and not self._held:
+        if isinstance(reply, Forwarder) and len(self._requests) == 1 and self._handover is None and not self._held:
             result = operation.result
             if self._coordinator.view.level >= _EARLY_LEVEL and type(one.outcome) is not Failure:
                 operation.answers_early(reply, PutResult(result.context, result.siblings, one.outcome))
@@ -391,6 +384,10 @@ class CellOperation:
 
         Raises `Overloaded`.
         """
+        if self._handover is not None:
+            self._handover.reset()
+        elif self._turn is not None or any(map(is_of_move, self._changes)):
+            self._handover = Handover(self._coordinator, self._key, self._turn)
         if self._removes_nothing(found[0]):
             return None, 0
         if not self._settled and self._read_failure is None and self._needs_read(found[0]):
@@ -402,11 +399,13 @@ class CellOperation:
         if self._turn is not None and not self._turn.allows(write.event.time):
             self._settled = False
             return None, marker
+        if self._handover is not None:
+            self._handover.begin(write, found[0], self._pages.rehearsal, self._requests)
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
             return None, marker
-        if self._awaits_notices():
+        if self._handover is not None and not self._handover.allows(self._requests):
             return None, marker
         record = self._with_stored_pages(whole.result())
         if completes and not any_refused:
@@ -566,6 +565,15 @@ class CellOperation:
 
     def _answer(self, result: PutResult) -> None:
         self._coordinator.load.measures.puts["ok"] += len(self._requests) - 1
+        if self._handover is None:
+            self._end_turn(result, [])
+        else:
+            self._handover.end(self._requests, self._left_ms(), lambda unproven: self._end_turn(result, unproven))
+
+    def _end_turn(self, result: PutResult, unproven: list[WaitingRequest]) -> None:
+        """`unproven`: the requests whose receipts too few replicas have."""
+        for one in unproven:
+            one.outcome = OVERTAKEN
         if self._turn is None:
             self._end(result)
         else:

@@ -175,6 +175,11 @@ class Claims:
 
         return on_result
 
+    def needs_receipts(self, key: bytes) -> bool:
+        """For the removal of a move. Without its claim, this node cannot tell."""
+        claim = self._claims.get(key)
+        return claim is None or not claim.turns.own.is_held or claim.turns.own.needs_receipts
+
     def awaits_release(self) -> bool:
         newest = next(reversed(self._claims.values()), None)
         return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms

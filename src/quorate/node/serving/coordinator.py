@@ -48,7 +48,7 @@ from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.claims import Claims, first_region_ms, needs_one_coordinator
 from quorate.node.serving.deliveries import Deliveries
 from quorate.node.serving.far_copies import FarCopies
-from quorate.node.serving.first_region import Takes
+from quorate.node.serving.first_region import FirstRegionTurn, Takes
 from quorate.node.serving.forward import ForwardOperation
 from quorate.node.serving.get_batches import GetBatches
 from quorate.node.serving.get_operation import GetOperation, GetReply
@@ -60,6 +60,7 @@ from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
+from quorate.node.serving.receipts import Receipts
 from quorate.node.serving.rehearsals import select
 from quorate.node.serving.takers import TAKERS_LEVEL, Takers
 from quorate.node.serving.turns import Turns
@@ -187,6 +188,9 @@ class Coordinator:
         self._get_batches, self._put_batches = GetBatches(self), PutBatches(self)
         peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
         self.turns = Turns(self)
+        self.first_turns: dict[bytes, FirstRegionTurn] = {}
+        """The turns that this node holds in the first region, by key."""
+        self.receipts = Receipts(self)
         self.claims = Claims(self)
         self._takes = Takes(self)
         self.takers = Takers(self)

@@ -23,11 +23,12 @@ from quorate.core.messages import FLAG_MAJORITY, FarWrite, Status
 from quorate.core.ring.joint import JointPlacement
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.takes import Receipt
 from quorate.core.turns import HOLD_MS, TAKE
 from quorate.node.peers.steps import Wait, answer, pause, run
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
-from quorate.node.serving.turns import ASK_AGAIN_MS, OVERTAKEN, Turn, are_majorities, no_majority_to_take
+from quorate.node.serving.turns import ASK_AGAIN_MS, OVERTAKEN, Turn, are_majorities, no_majority_to_take, turn_sides
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -59,6 +60,19 @@ class FirstRegionTurn:
         self._key = key
         self._turn = Turn(coordinator, key, TAKE, hold_ms)
         self._ends_ms = 0.0
+        self.receipts: list[Receipt] = []
+        """Of the writes in this turn. The first region gets them before it ends."""
+        self.is_in_doubt = False
+        """A write in this turn has left a take in doubt."""
+
+    @property
+    def needs_receipts(self) -> bool:
+        return self._turn.needs_receipts
+
+    def use(self, is_for_takers: bool) -> None:
+        """Writes of the key at this node belong to this turn from now on."""
+        self._turn.is_in_doubt = is_for_takers
+        self._coordinator.first_turns[self._key] = self
 
     async def take(self, timeout_ms: int) -> Failure | None:
         """Take the turn, and store here what earlier holders have written."""
@@ -81,9 +95,11 @@ class FirstRegionTurn:
     async def end(self, timeout_ms: int) -> bool:
         """End the turn after a write. False: a later holder may not see the write."""
         turn = self._turn
-        if not (await self.store(timeout_ms) and turn.is_held and turn.meets_present_ring()):
+        self._leave_off()
+        if not (await self.store(timeout_ms) and await self._leave() and turn.is_held and turn.meets_present_ring()):
             turn.release()
             return False
+        turn.is_in_doubt = self.is_in_doubt
         return await Wait[bool](partial(turn.end, self._left_ms()))
 
     async def store(self, timeout_ms: int) -> bool:
@@ -94,8 +110,20 @@ class FirstRegionTurn:
             await pause(ports, ASK_AGAIN_MS)
         return bool(is_stored)
 
-    def release(self) -> None:
+    def release(self, has_taken: bool = True) -> None:
+        self._leave_off()
+        self._turn.is_in_doubt &= has_taken or self.is_in_doubt
         self._turn.release()
+
+    def _leave_off(self) -> None:
+        if self._coordinator.first_turns.get(self._key) is self:
+            del self._coordinator.first_turns[self._key]
+
+    async def _leave(self) -> bool:
+        """True when the first region has the receipts."""
+        placement, receipts = self._placement(), self._coordinator.receipts
+        sides = placement.first_sides or turn_sides(placement)
+        return not self.receipts or await receipts.leave(self._key, self.receipts, sides, self._left_ms())
 
     async def _read(self, side: tuple[int, ...]) -> bytes | None:
         """This node's record, merged with those of a majority of `side`. None: too few have answered."""
@@ -200,11 +228,13 @@ class Takes:
     async def _use(self, key: bytes, turn: FirstRegionTurn, was_slow: bool) -> None:
         ports = self._coordinator.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
-        served: list[WaitingRequest] = []
+        written: list[WaitingRequest] = []
+        turn.use(True)
         while True:
             requests, self._waiting[key] = [one for one in self._waiting[key] if not one.answered], []
             await Wait(partial(self._write, key, requests))
-            served += [one for one in requests if not one.answered]
+            turn.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
+            written += requests
             retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + RETRY_MS)
             if not was_slow or not any(one.answered for one in requests):
                 break
@@ -212,8 +242,9 @@ class Takes:
                 await pause(ports, ASK_AGAIN_MS)
             if not self._waiting[key] or ports.clock.monotonic_ms() >= closes_ms:
                 break
+        served = [one for one in written if not one.answered]
         lasted = bool(served) and await turn.end(self._left_ms(served))
-        turn.release()
+        turn.release(any(isinstance(one.outcome, PutResult) and _has_taken(one.outcome) for one in written))
         for one in served:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
@@ -224,7 +255,7 @@ class Takes:
         def on_result(one: WaitingRequest, result: PutResult | Failure) -> None:
             nonlocal left
             one.outcome, left = result, left - 1
-            if isinstance(result, Failure) or all(outcome in (None, 0) for outcome in result.outcomes):
+            if isinstance(result, Failure) or not _has_taken(result):
                 one.answer(result)
             if not left:
                 done(None)
@@ -237,6 +268,14 @@ class Takes:
 
     def _left_ms(self, requests: list[WaitingRequest]) -> int:
         return max(1, int(max([one.ends_ms for one in requests]) - self._coordinator.ports.clock.monotonic_ms()))
+
+
+def _has_taken(result: PutResult) -> bool:
+    return any(outcome not in (None, 0) for outcome in result.outcomes)
+
+
+def _may_be_in_doubt(result: PutResult | Failure) -> bool:
+    return isinstance(result, Failure) and result.kind not in ("caller", "wrong type")
 
 
 def _ignore(argument: object, durable: bool) -> None:

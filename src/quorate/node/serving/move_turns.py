@@ -36,6 +36,7 @@ class MoveTurns:
             if refusal is not None or self._is_released:
                 self._first.release()
                 return refusal
+            self._first.use(False)
         await taken(own, left_ms())
         if own.is_held or own.refusal is not None or not is_source:
             return own.refusal

@@ -4,15 +4,15 @@ The *taker* is the node that the client has asked. Before the key's coordinator 
 a notice of what it is about to take, and waits for the answer. If the command then fails, the taker knows which:
 
 - It has had no notice. Nothing was taken, and it refuses a notice that comes later.
-- It has had one. The outcome is unknown, and the failure carries the data (`Failure.taken`).
-
-Rejected: replying as if the take had succeeded, or putting the data back. A later holder of the turn may have taken
-the same data, and a record does not show which write has removed a value. A client may also have deleted the key since.
+- It has had one. It finds out whether the data is its own (`doubts`). If it cannot, and below feature level 5, the
+  outcome is unknown, and the failure carries the data (`Failure.taken`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -22,8 +22,13 @@ from quorate.core.changes import EXCHANGE, Change, Outcome
 from quorate.core.errors import PeerError
 from quorate.core.messages import TakeNotice, TakeNoticeReply
 from quorate.core.store import KEEPS_CHANGING, Failure, PutRequest, PutResult, Taker
+from quorate.core.takes import Take
+from quorate.core.turns import takes_data
 from quorate.node.peers.gather import Answers, GatherOperation
+from quorate.node.peers.steps import run
+from quorate.node.serving.doubts import Doubt, Notice
 from quorate.node.serving.key_queues import WaitingRequest
+from quorate.node.serving.turns import turn_sides
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -34,9 +39,13 @@ AWAITED_NOTICES_MAX: Final = 3
 
 _NO_TAKER: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
 _NO_NOTICE: Final = "the command could not be completed in time, and nothing was taken"
+_UNSETTLED: Final = Failure("unknown", "the replicas could not tell whether another client has taken the same data")
 
 _Reply = Callable[[PutResult | Failure], None]
 _Outcomes = tuple[Outcome, ...]
+_Noticed = tuple[_Outcomes, Take | None]
+
+log = logging.getLogger(__name__)
 
 
 class Takers:
@@ -45,7 +54,7 @@ class Takers:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._last = 0
-        self._open: dict[Taker, _Outcomes] = {}
+        self._open: dict[Taker, Notice | None] = {}
         """The requests that have no reply yet, each with its latest notice."""
         dispatch = coordinator.peers.dispatch
         dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
@@ -54,61 +63,84 @@ class Takers:
         """`request` with its taker, and a `reply` that resolves an unknown outcome as far as it can."""
         self._last += 1
         taker = Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
-        self._open[taker] = ()
+        self._open[taker] = None
+        request, since_ms = replace(request, taker=taker), self._coordinator.ports.clock.monotonic_ms()
 
         def close(result: PutResult | Failure) -> None:
-            outcomes = self._open.pop(taker)
-            if isinstance(result, Failure) and result.kind == "unknown":
-                if outcomes:
-                    result = replace(result, taken=_taken(request.changes, outcomes))
-                else:
-                    result = Failure("unavailable", _NO_NOTICE, result.missing)
-            reply(result)
+            notice = self._open.pop(taker)
+            if isinstance(result, PutResult):
+                reply(result)
+            elif notice is None:
+                reply(Failure("unavailable", _NO_NOTICE, result.missing) if result.kind == "unknown" else result)
+            elif notice.take is not None and (result.kind == "unknown" or result.message == KEEPS_CHANGING.message):
+                run(self._settled(Doubt(self._coordinator, request, notice, since_ms), request, notice), reply)
+            else:
+                reply(_with_data(result, request, notice) if result.kind == "unknown" else result)
 
-        return replace(request, taker=taker), close
+        return request, close
 
-    def note(self, taker: Taker, outcomes: _Outcomes) -> bool:
+    async def _settled(self, doubt: Doubt, request: PutRequest, notice: Notice) -> PutResult | Failure:
+        self._coordinator.ports.count("takes_in_doubt")
+        result = await doubt.settle()
+        if result is not None:
+            return result
+        log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", request.key[:128])
+        return _with_data(_UNSETTLED, request, notice)
+
+    def note(self, taker: Taker, noticed: _Noticed, sides: Sequence[tuple[int, ...]]) -> bool:
         """False: the client has its reply, so nothing may be taken."""
         if taker not in self._open:
             return False
-        self._open[taker] = outcomes
+        self._open[taker] = Notice(*noticed, sides)
         return True
 
     def _on_notice(self, member: int, message: TakeNotice, age_ms: float) -> None:
         if any(taker.member != self._coordinator.ports.number for taker, _ in message.takes):
             raise PeerError("a peer sent the notice of another node's pop")
-        noted = [taker for taker, outcomes in message.takes if self.note(taker, outcomes)]
+        sides = [tuple(side) for side in message.sides]
+        takes = zip_longest(message.takes, message.versions[: len(message.takes)])
+        noted = [taker for (taker, outcomes), take in takes if self.note(taker, (outcomes, take), sides)]
         self._coordinator.peers.send(member, TakeNoticeReply(message.id, noted))
 
 
 class Notices:
     """Those of one write, at its coordinator."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
+    def __init__(self, coordinator: Coordinator, key: bytes) -> None:
         self._coordinator = coordinator
-        self._noted: dict[Taker, _Outcomes] = {}
+        self._key = key
+        self._sent: dict[Taker, _Noticed] = {}
+        self._noted: dict[Taker, _Noticed] = {}
         self._counts: dict[Taker, int] = {}
-        self._due: dict[Taker, WaitingRequest] = {}
+        self._due: dict[Taker, tuple[WaitingRequest, _Noticed]] = {}
 
-    def allow(self, requests: Sequence[WaitingRequest]) -> bool:
+    def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
         """True if the write that gives `requests` their outcomes may be stored now. Otherwise `send` must follow."""
-        own, due = self._coordinator.ports.number, self._due
         for one in requests:
-            taker = one.request.taker
-            if taker is None or not _takes(one) or self._noted.get(taker) == one.outcome:
+            taker, noticed = one.request.taker, (one.outcome, takes.get(one))
+            if taker is None or not _takes(one) or self._noted.get(taker) == noticed:
                 continue
-            if taker.member != own or not self._coordinator.takers.note(taker, one.outcome):
-                due[taker] = one
-        return not due
+            self._sent[taker] = noticed
+            is_here = taker.member == self._coordinator.ports.number
+            if is_here and self._coordinator.takers.note(taker, noticed, self._sides()):
+                self._noted[taker] = noticed
+            else:
+                self._due[taker] = one, noticed
+        return not self._due
 
     @property
     def are_due(self) -> bool:
         return bool(self._due)
 
+    def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
+        """True if a taker may have a notice that is not the outcome of one of these requests."""
+        outcomes = {one.request.taker: one.outcome for one in done}
+        return any(outcomes.get(taker) != noticed[0] for taker, noticed in self._sent.items())
+
     def send(self, timeout_ms: int, done: Callable[[list[WaitingRequest], Failure], None]) -> None:
         """`done` gets the requests that must take nothing, and why. The others have their outcomes worked out again."""
-        peers = self._coordinator.peers
-        if spent := [one for taker, one in self._due.items() if self._counts.get(taker, 0) >= AWAITED_NOTICES_MAX]:
+        peers, counts = self._coordinator.peers, self._counts
+        if spent := [one for taker, (one, _) in self._due.items() if counts.get(taker, 0) >= AWAITED_NOTICES_MAX]:
             self._due = {}
             done(spent, KEEPS_CHANGING)
             return
@@ -118,9 +150,10 @@ class Notices:
             for answer in answers.values():
                 for taker in answer.noted:
                     if taker in due:
-                        self._noted[taker] = due.pop(taker).outcome
-                        self._counts[taker] = self._counts.get(taker, 0) + 1
-            done(list(due.values()), self._coordinator.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
+                        self._noted[taker] = due.pop(taker)[1]
+                        counts[taker] = counts.get(taker, 0) + 1
+            silent = [one for one, _ in due.values()]
+            done(silent, self._coordinator.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
 
         way_ms = peers.patience_ms([taker.member for taker in self._due])
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
@@ -128,15 +161,27 @@ class Notices:
 
     def _messages(self, number: int) -> dict[int, TakeNotice]:
         notices: dict[int, TakeNotice] = {}
-        for taker, one in self._due.items():
+        for taker, (_, (outcomes, take)) in self._due.items():
             if taker.member != self._coordinator.ports.number:
-                notices.setdefault(taker.member, TakeNotice(number, [])).takes.append((taker, one.outcome))
+                sides = [] if take is None else list(map(list, self._sides()))
+                notice = notices.setdefault(taker.member, TakeNotice(number, [], [], sides))
+                notice.takes.append((taker, outcomes))
+                notice.versions.extend([] if take is None else [take])
         return notices
+
+    def _sides(self) -> list[tuple[int, ...]]:
+        placement = self._coordinator.view.placement_of(self._key)
+        return [*turn_sides(placement), *placement.first_sides]
 
 
 def _takes(one: WaitingRequest) -> bool:
     """A GETDEL that finds nothing can still remove an expired value."""
-    return type(one.outcome) is tuple and (one.request.changes[0].action == EXCHANGE or any(one.outcome))
+    changes = one.request.changes
+    return takes_data(changes) and type(one.outcome) is tuple and (changes[0].action == EXCHANGE or any(one.outcome))
+
+
+def _with_data(failure: Failure, request: PutRequest, notice: Notice) -> Failure:
+    return replace(failure, taken=_taken(request.changes, notice.outcomes))
 
 
 def _taken(changes: tuple[Change, ...], outcomes: _Outcomes) -> tuple[bytes, ...]:

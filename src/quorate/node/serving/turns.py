@@ -65,6 +65,11 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
     return True
 
 
+def turn_sides(placement: Placement) -> tuple[tuple[int, ...], ...]:
+    """Who grants the turns of this region. Each ring shares a side with the next, so their majorities overlap."""
+    return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
+
+
 class Turns:
     """This node as a replica."""
 
@@ -73,6 +78,8 @@ class Turns:
         self._table = TurnTable()
         is_new = coordinator.storage.epochs.is_first_start
         self.restarted_ms = float("-inf") if is_new else coordinator.ports.clock.monotonic_ms()
+        self._table.doubt_all(self.restarted_ms)
+        self._moved_version = 0
         dispatch = coordinator.peers.dispatch
         dispatch.register({TurnAsk: self._on_ask, TurnEnd: self._on_end, TurnReply: dispatch.on_reply})
 
@@ -99,7 +106,18 @@ class Turns:
             return TurnReply(number, _OUTBID)
         time = coordinator.storage.new_versions.time_after(self._table.expired_until)
         digest = self.digest_of(key)
-        return TurnReply(number, _NOT_READY, time) if digest == NO_PREVIOUS else TurnReply(number, _OK, time, digest)
+        if digest == NO_PREVIOUS:
+            return TurnReply(number, _NOT_READY, time, 0, True)
+        return TurnReply(number, _OK, time, digest, self._needs_receipts(asked, now_ms))
+
+    def _needs_receipts(self, granted: Grant, now_ms: float) -> bool:
+        """A replica that has been refilled, or is new, knows nothing of earlier turns."""
+        coordinator = self._coordinator
+        self._table.doubt_all(coordinator.filling.refilled_ms)
+        if self._moved_version != coordinator.view.moved_version:
+            self._moved_version = coordinator.view.moved_version
+            self._table.doubt_all(now_ms)
+        return self._table.needs_receipts(granted, now_ms)
 
     def digest_of(self, key: bytes) -> int:
         """`NO_PREVIOUS`: this node's record does not count for a read."""
@@ -119,7 +137,8 @@ class Turns:
     def end(self, member: int, message: TurnEnd) -> TurnReply:
         coordinator = self._coordinator
         coordinator.storage.hybrid_clock.observe(message.time, coordinator.ports.clock.wall_ms())
-        return TurnReply(message.id, _OK if self._table.end(member, message.number) else _OUTBID)
+        lasted = self._table.end(member, message.number, message.is_in_doubt, coordinator.ports.clock.monotonic_ms())
+        return TurnReply(message.id, _OK if lasted else _OUTBID)
 
 
 class Turn:
@@ -131,6 +150,10 @@ class Turn:
         self.is_held = False
         self.refusal: Failure | None = None
         """Why it is not held; None: no majority can be reached."""
+        self.needs_receipts = False
+        """An earlier turn may have left a take in doubt (`core.takes`)."""
+        self.is_in_doubt = False
+        """This one may, if it ends now."""
         self._coordinator = coordinator
         self._key = key
         self._kind = kind
@@ -186,10 +209,7 @@ class Turn:
             self._ask_later()
 
     def _sides_in(self, placement: Placement) -> tuple[tuple[int, ...], ...]:
-        """Each ring shares a side with the next, so their majorities overlap."""
-        if self._kind == TAKE and placement.first_sides:
-            return placement.first_sides
-        return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
+        return placement.first_sides if self._kind == TAKE and placement.first_sides else turn_sides(placement)
 
     def _begin_round(self, members: list[int], now_ms: float) -> None:
         coordinator, peers, own = self._coordinator, self._coordinator.peers, self._coordinator.ports.number
@@ -246,6 +266,7 @@ class Turn:
         if status in (_OK, _NOT_READY):
             self._granted[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
+                self.needs_receipts |= reply.needs_receipts
                 coordinator.storage.hybrid_clock.observe(reply.time, coordinator.ports.clock.wall_ms())
         elif status != _FENCED:
             self._refusing.append(member)
@@ -378,7 +399,7 @@ class Turn:
             done(lasted)
 
         self._wait(timeout_ms, ended)
-        message = TurnEnd(self._open(granted, timeout_ms), self._number, coordinator.storage.new_versions.time_after(0))
+        message = self._end_message(self._open(granted, timeout_ms))
         self._awaited = [member for member in granted if member == own or coordinator.peers.send(member, message)]
         if own in granted:
             self._note(own, coordinator.turns.end(own, message))
@@ -389,12 +410,15 @@ class Turn:
         self._give_back(self._asked)
         self._finish()
 
+    def _end_message(self, number: int) -> TurnEnd:
+        return TurnEnd(number, self._number, self._coordinator.storage.new_versions.time_after(0), self.is_in_doubt)
+
     def _give_back(self, members: list[int]) -> None:
         coordinator = self._coordinator
         coordinator.peers.requests.close(self._id)
         self.is_held, self._asked = False, []
         if members:
-            message = TurnEnd(0, self._number, coordinator.storage.new_versions.time_after(0))
+            message = self._end_message(0)
             for member in members:
                 if member == coordinator.ports.number:
                     coordinator.turns.end(member, message)

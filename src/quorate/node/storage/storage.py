@@ -18,6 +18,7 @@ from quorate.node.storage.hints import HintStore
 from quorate.node.storage.lone_spans import LoneSpans
 from quorate.node.storage.new_versions import NewVersions
 from quorate.node.storage.pages import PageStore
+from quorate.node.storage.receipts import ReceiptStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache
 from quorate.node.storage.records import CommitCallback, RecordStore
@@ -43,6 +44,7 @@ class Storage:
         "lone_spans",
         "new_versions",
         "pages",
+        "receipts",
         "records",
         "registers",
         "stamps",
@@ -62,7 +64,7 @@ class Storage:
         engine, clock, options, limit = ports.engine, ports.clock, ports.options, ports.options.hints_bytes_max
         self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
-        self.stamps = StampStore(engine, self.commits)
+        self.stamps, self.receipts = StampStore(engine, self.commits), ReceiptStore(ports, self.commits)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)
         self.trees = Trees(

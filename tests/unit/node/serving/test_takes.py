@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.messages import FarWrite, Message, TurnAsk, Write
 from quorate.core.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
@@ -37,10 +38,10 @@ def is_refused(reply: Any) -> bool:
 class Regions(Cluster):
     """Three regions of three nodes. `eu` is the first, 80 ms from `us` and 300 ms from `ap`."""
 
-    def __init__(self, *properties: str) -> None:
+    def __init__(self, *properties: str, level: int = FEATURE_LEVEL_MAX) -> None:
         regions = ("eu", "us", "ap")
         places = {number: regions[(number - 1) % 3] for number in range(1, 10)}
-        MembershipCluster.__init__(self, 9, regions=regions, places=places)
+        MembershipCluster.__init__(self, 9, regions=regions, places=places, level=level)
         self.world.run(3_000)
         if properties:
             self.call(1, "KV.BUCKET b " + " ".join(properties) + "; wait 3000; PING")
@@ -137,7 +138,7 @@ def test_the_first_region_takes_without_the_others() -> None:
 
 
 def test_a_take_that_the_first_region_has_not_stored_is_unknown() -> None:
-    cluster = Regions()
+    cluster = Regions(level=4)
     cluster.call(2, on_key("SET @ a; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
     assert str(cluster.call(2, on_key("GETDEL @"))).startswith("UNKNOWN")

@@ -1,0 +1,115 @@
+"""Settles a pop or GETDEL in an always-writable bucket that has got no answer (`core.takes`). From feature level 5.
+
+The taker does this like a move to its client: it claims the key, removes what the notice names, and releases the key
+(`node.serving.claims`). In between, it works out its share from the receipts. Each step can be repeated.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from quorate.core.changes import CLAIM_SOURCE, RELEASE, Change, Outcome
+from quorate.core.keyspace import storage_key
+from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
+from quorate.core.record import EMPTY_CONTEXT
+from quorate.core.store import TAKEN_BY_ANOTHER, Failure, PutRequest, PutResult, Taker
+from quorate.core.takes import Receipt, Take, removal_of, rivals_of, share_of
+from quorate.node.peers.steps import Wait, pause
+from quorate.node.serving.receipts import Forgotten, Sides
+from quorate.node.serving.turns import turn_sides
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+_PAUSE_MS: Final = 20
+_PAUSE_MAX_MS: Final = 500
+_RECEIPT_MS: Final = 500
+
+
+class Notice(NamedTuple):
+    """What a taker knows of its request."""
+
+    outcomes: tuple[Outcome, ...]
+    take: Take | None
+    """None below feature level 5."""
+    sides: Sides
+    """The replicas that have granted the coordinator its turns."""
+
+
+class _Undecidable(Exception):
+    pass
+
+
+class Doubt:
+    """One request, at its taker."""
+
+    def __init__(self, coordinator: Coordinator, request: PutRequest, notice: Notice, since_ms: float) -> None:
+        """`since_ms`: when the request began."""
+        assert request.taker is not None and notice.take is not None
+        self._coordinator = coordinator
+        self._request = request
+        self._taker: Taker = request.taker
+        self._outcomes = notice.outcomes
+        self._since_ms = since_ms
+        self._take = notice.take
+        self._removal = removal_of(notice.take)
+        partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
+        self._key = storage_key(partition, request.bucket, request.key)
+        self._sides = dict.fromkeys(notice.sides)
+        """All that may have got receipts since then."""
+
+    async def settle(self) -> PutResult | Failure | None:
+        """The reply for the client. None: the outcome stays unknown."""
+        ports, attempt = self._coordinator.ports, 0
+        while ports.clock.monotonic_ms() < self._since_ms + TAKE_IN_DOUBT_MS_MAX:
+            attempt += 1
+            token = ports.rng.below(2**53)
+            try:
+                is_claimed = await self._write((Change(CLAIM_SOURCE, b"", token),))
+                result = await self._share(attempt) if is_claimed else None
+            except (_Undecidable, Forgotten):
+                await self._release(token)
+                return None
+            if await self._release(token) and result is not None:
+                return result
+            await pause(ports, min(_PAUSE_MS * attempt, _PAUSE_MAX_MS))
+        return None
+
+    async def _share(self, attempt: int) -> PutResult | Failure | None:
+        """None: this attempt has failed."""
+        if self._removal and not await self._write(self._removal):
+            return None
+        receipts, placement = self._coordinator.receipts, self._coordinator.view.placement_of(self._key)
+        sides = [*turn_sides(placement), *placement.first_sides]
+        self._sides.update(dict.fromkeys(sides))
+        names = [change.name for change in self._removal]
+        found = await receipts.read(self._key, names, self._since_ms, list(self._sides))
+        if found is None:
+            return None
+        rivals = rivals_of(self._taker, found)
+        outcomes, spans = share_of(self._request.changes, self._outcomes, self._take, rivals)
+        if spans and any(one.is_vague for one in rivals):
+            raise _Undecidable
+        if not await receipts.leave(self._key, [Receipt(spans, self._taker, attempt)], sides, _RECEIPT_MS):
+            return None
+        return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
+
+    async def _write(self, changes: tuple[Change, ...]) -> bool:
+        """True if it is done. Raises `_Undecidable` if it never will be."""
+        view = self._coordinator.view
+        if view.bucket_of(self._key).serialised or view.is_retired(self._key):
+            raise _Undecidable
+        result = await self._put(changes)
+        if isinstance(result, Failure) and result.kind == "caller":
+            raise _Undecidable
+        return isinstance(result, PutResult) or result.kind == "wrong type"  # A client has replaced the key.
+
+    async def _release(self, token: int) -> bool:
+        """True if the claim has lasted."""
+        result = await self._put((Change(RELEASE, b"", token),))
+        return isinstance(result, PutResult) and bool(result.outcomes[0])
+
+    def _put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
+        request = PutRequest(self._request.bucket, self._request.key, changes=changes, taker=self._taker)
+        return Wait(partial(self._coordinator.put, request))
