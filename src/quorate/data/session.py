@@ -93,6 +93,8 @@ class Session:
         """The source of a move, and the writes that a read of it must include (`moves`)."""
         self.moved: tuple[Key, MovedCopy] | None = None
         """The target of a move, if other regions need its copy."""
+        self.read_before_write: GetResult | None = None
+        """The latest. A pop finds the key's lifetime there."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -172,7 +174,8 @@ class Session:
         """Read from enough replicas that a write can be based on the result."""
         properties = self.store.bucket_properties(key[0])
         if self.claimed is None or self.claimed[0] != key:
-            return await self.get(key, properties.r_before_write)
+            self.read_before_write = found = await self.get(key, properties.r_before_write)
+            return found
         found = await self.get(key, max(properties.r_before_write, majority(properties.n)))
         if found.found and not descends(found.context.clock, self.claimed[1]):
             raise Failed(_BEHIND)

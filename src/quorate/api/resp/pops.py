@@ -4,7 +4,9 @@ The node asks for the outcome until it learns it (`data.transactions.doubts`). A
 back into its key. It is put back only if its pop is known to be done, so it is never delivered twice.
 
 A pop begins only when the earlier replies of its pipeline have left. Otherwise its element would wait behind them, and
-be lost if the client left. Putting it back then would not do: an always-writable bucket cannot undo a pop.
+be lost if the client left.
+
+In an always-writable bucket, the store finds out the outcome (`node.serving.doubts`).
 
 A transaction or script also waits for its outcome, but is never undone: other clients may have acted on its writes.
 """
@@ -68,7 +70,8 @@ class Pop(Generic[R]):
 
         def on_result(result: R | Failure | None) -> None:
             if isinstance(result, Failure) and result.kind == "unknown" and self.taken is not None:
-                self._report_loss(result)  # If the pop was not done, putting its element back would repeat it.
+                # If the pop was not done, putting its element back would repeat it.
+                _report_loss(self._call, self._keys, result)
             then(result)
 
         self._server.pops_in_flight += 1
@@ -78,7 +81,7 @@ class Pop(Generic[R]):
     def put_back(self, then: Callable[[], None]) -> None:
         def on_result(failure: Failure | None) -> None:
             if failure is not None:
-                self._report_loss(failure)
+                _report_loss(self._call, self._keys, failure)
             then()
 
         assert self.taken is not None, "the pop is done"
@@ -104,14 +107,6 @@ class Pop(Generic[R]):
         self._dismiss()
         return True
 
-    def _report_loss(self, failure: Failure) -> None:
-        log.error(
-            "could not put back what a pop may have taken from %r for the client at %s: %s",
-            b" ".join([b":".join(key) for key in self._keys])[:128].decode(errors="backslashreplace"),
-            self._call.connection.address,
-            failure.message,
-        )
-
 
 class _PlainPop(Generic[R]):
     """A pop that does not block. Unlike `blocked`, it serves a client that has closed its side, if that is quick."""
@@ -133,9 +128,7 @@ class _PlainPop(Generic[R]):
         self._pop.start(unless_left, self._on_result)
 
     def _has_left(self) -> bool:
-        call = self._call
-        duration_ms = call.database.clock.monotonic_ms() - self._began_ms
-        return self._has_replied or not call.connected or call.connection.has_timed_out(duration_ms)
+        return self._has_replied or _has_left(self._call, self._began_ms)
 
     def _on_result(self, result: R | Failure | None) -> None:
         if result is None or isinstance(result, Failure) or not self._has_left():
@@ -165,14 +158,43 @@ async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]
     return taken
 
 
+async def _take_always_writable(
+    call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]
+) -> R | None:
+    """The pop may take so long that its client gives up."""
+    server, began_ms = call.connection.server, call.database.clock.monotonic_ms()
+    server.pops_in_flight += 1
+    try:
+        taken = await take(call)
+        if taken is None or not _has_left(call, began_ms):
+            return taken
+        if failure := await taken.put_back(Session(server.database)):
+            _report_loss(call, keys, failure)
+        raise Failed(IN_DOUBT)
+    finally:
+        server.pops_in_flight -= 1
+
+
+def _has_left(call: Call, began_ms: float) -> bool:
+    return not call.connected or call.connection.has_timed_out(call.database.clock.monotonic_ms() - began_ms)
+
+
+def _report_loss(call: Call, keys: Sequence[Key], failure: Failure) -> None:
+    log.error(
+        "could not put back what a pop may have taken from %r for the client at %s: %s",
+        b" ".join([b":".join(key) for key in keys])[:128].decode(errors="backslashreplace"),
+        call.connection.address,
+        failure.message,
+    )
+
+
 async def _until_next(call: Call) -> None:
     """Wait until the command's reply is the next to leave."""
     if call.workspace is not None or call.in_script:
         return
-    connection, clock = call.connection, call.database.clock
-    began_ms = clock.monotonic_ms()
-    await steps.Wait[None](partial(connection.when_next, call.pending))
-    if not call.connected or connection.has_timed_out(clock.monotonic_ms() - began_ms):
+    began_ms = call.database.clock.monotonic_ms()
+    await steps.Wait[None](partial(call.connection.when_next, call.pending))
+    if _has_left(call, began_ms):
         raise Failed(LEFT)
     call.renew_rights()
 
@@ -180,6 +202,8 @@ async def _until_next(call: Call) -> None:
 async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
     """Run a pop that does not block. None: there is nothing to take."""
     await _until_next(call)
+    if call.workspace is None and all(map(call.coordinates_edits, keys)):
+        return await _take_always_writable(call, keys, take)
     if not can_put_back(call, keys):
         return await _take_for_good(call, take)
     result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop[R](call, keys, resume).start(take))

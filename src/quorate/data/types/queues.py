@@ -11,7 +11,7 @@ another attempt follows only while the keys are unchanged. An element is never p
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple, TypeVar, cast
 
 from quorate.core.cells import LIST, SET
 from quorate.core.changes import IF_ABSENT, REMOVE, Change
@@ -22,6 +22,8 @@ from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sets, sorted_sets
+
+T = TypeVar("T")
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32
@@ -44,7 +46,25 @@ class Elements(NamedTuple):
 
     async def put_back(self, session: Session) -> Failure | None:
         """Undo `take`."""
-        return await persistently(session, [self.key], self.restore)
+        if session.is_register(self.key):
+            return await persistently(session, [self.key], self.restore)
+        return await self._put_back_in_steps(session)
+
+    async def _put_back_in_steps(self, session: Session) -> Failure | None:
+        """In an always-writable bucket. An addition that may be done is not repeated: a pop may have followed."""
+        found = await _until_done(session, lambda one: _look(one, self.key))
+        if isinstance(found, Failure) or 0 < self.expiry_ms <= session.now_ms():
+            return found if isinstance(found, Failure) else None
+        failure = await _until_done(session, self._add)
+        if not found.found and self.expiry_ms >= 0 and (failure is None or failure.kind == "unknown"):
+            await _until_done(session, lambda one: expiry.change(one, self.key, self.expiry_ms), is_idempotent=True)
+        return failure
+
+    async def _add(self, session: Session) -> None:
+        if self.kind == SET:
+            await sets.add(session, self.key, self.values)
+        else:
+            await sorted_sets.assign(session, self.key, self.entries, IF_ABSENT)
 
     async def restore(self, session: Session) -> None:
         key = self.key
@@ -56,10 +76,8 @@ class Elements(NamedTuple):
                 await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
                 if at and not at % _RESTORED_PER_TURN:
                     await session.pause()
-        elif self.kind == SET:
-            await sets.add(session, key, self.values)
         else:
-            await sorted_sets.assign(session, key, self.entries, IF_ABSENT)
+            await self._add(session)
         if was_empty and self.expiry_ms >= 0:
             await expiry.change(session, key, self.expiry_ms)
 
@@ -95,16 +113,16 @@ async def holds(session: Session, key: Key, kind: bytes) -> bool:
 async def take(
     session: Session, key: Key, kind: bytes, last: bool, count: int, will_undo: bool = True
 ) -> Elements | None:
-    """Remove up to `count` elements. None: there are none. Without `will_undo`, it does not read the key's lifetime."""
+    """Remove up to `count` elements. None: there are none. Without `will_undo`, a list's lifetime is not read."""
 
     async def body(inside: Session) -> Elements | None:
-        expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
         if kind == SET:
             members = await sets.pop(inside, key, count)
-            return Elements(key, kind, last, expiry_ms, members) if members else None
+            return Elements(key, kind, last, _expiry_read(inside), members) if members else None
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
-            return Elements(key, kind, last, expiry_ms, entries=entries) if entries else None
+            return Elements(key, kind, last, _expiry_read(inside), entries=entries) if entries else None
+        expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
         found = await _end(inside, key, count, last)
         if found:
             await cells.change(inside, key, [Change(REMOVE, cell.name) for cell in found])
@@ -123,6 +141,12 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
 
 
+def _expiry_read(session: Session) -> int:
+    """The key's own, when the pop chose its members."""
+    assert session.read_before_write is not None
+    return session.read_before_write.own_expiry_ms
+
+
 def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
     return Elements(key, LIST, last, expiry_ms, [cast(bytes, cell.value) for cell in found], found)
 
@@ -139,6 +163,20 @@ async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[C
 
 async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
     return any(cell.value == value for cell in await cells.look(session, key, LIST, lambda found: found.named(place)))
+
+
+async def _until_done(
+    session: Session, operation: Callable[[Session], Operation[T]], is_idempotent: bool = False
+) -> T | Failure:
+    """Repeats an operation that was not done, for `PUT_BACK_MS_MAX`."""
+    clock, passing = session.database.clock, ["unavailable", "overloaded", *["unknown"] * is_idempotent]
+    ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
+    while True:
+        apart = session.fork()
+        result = await apart.outcome(operation(apart))
+        if not isinstance(result, Failure) or result.kind not in passing or clock.monotonic_ms() >= ends_ms:
+            return result
+        await session.pause(_RETRY_MS)
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:

@@ -1,0 +1,329 @@
+"""A pop or GETDEL in an always-writable bucket that gets no answer still hands its data to exactly one client."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
+from quorate.core.messages import FarWrite, ForwardReply, PartialWrite, ReceiptsWrite, Write
+from quorate.core.ports import Space
+from quorate.core.takes import RECEIPTS_KEPT_MS
+from quorate.node.serving import doubts
+from quorate.node.storage import receipts
+from tests.regressions.test_pop_loses_its_element import TAKES, change_after_each_notice, faults_of, taken_in
+from tests.unit.node.serving.test_kept_lifetimes import Cluster
+from tests.unit.node.serving.test_takes import AP, EU, US, Regions, on_key
+from tests.unit.node.serving.test_turns import disagree, hold_back, send
+from tests.unit.resp_session import Session
+
+
+def flat(reply: Any) -> list[Any]:
+    return [part for one in reply for part in flat(one)] if isinstance(reply, list) else [reply] * (reply is not None)
+
+
+def reply_of(cluster: Cluster, client: Session) -> Any:
+    for _ in range(1_000):
+        if replies := client.replies():
+            return replies[0]
+        cluster.world.run(20)
+    raise AssertionError("no reply")
+
+
+def left_in_doubt(cluster: Cluster, take: str) -> Session:
+    """Only `first` has stored the removal, and it reaches nobody until the cluster heals."""
+    transmit = cluster.transmit
+
+    def cut_off(sender: int, target: int, message: Any) -> None:
+        if not isinstance(message, Write):
+            transmit(sender, target, message)
+
+    cluster.transmit = cut_off
+    client = send(cluster, cluster.first, on_key(take))
+    cluster.part(cluster.first)
+    cluster.transmit = transmit
+    cluster.world.run(1_200)
+    assert cluster.counter("takes_in_doubt") and not client.replies()
+    return client
+
+
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+@pytest.mark.parametrize("origin", ["first", "fallback"])
+def test_whenever_a_fault_begins_the_outcome_is_known(creation: str, take: str, wanted: list[bytes], origin: str):
+    cluster = Cluster()
+    node = getattr(cluster, origin)
+    for name, (begin, end) in faults_of(cluster, node).items():
+        for delay_ms in range(24):
+            cluster.call(node, on_key(f"DEL @; {creation}; wait 10; PING"))
+            client = send(cluster, node, on_key(take))
+            cluster.world.run(delay_ms)
+            if replies := client.replies():
+                break
+            begin()
+            cluster.world.run(1_100)
+            end()
+            reply = reply_of(cluster, client)
+            stays = cluster.call(node, on_key("wait 1500; EXISTS @"))
+            is_refused = str(reply).startswith("UNAVAILABLE")
+            assert stays == is_refused and (is_refused or flat(reply) == wanted), (name, delay_ms, reply)
+        assert replies, "the faults have met every step"
+    assert cluster.counter("takes_in_doubt")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("creation", "take", "meanwhile", "wanted"),
+    [
+        ("SADD @ job", "SPOP @", "PING", [b"job"]),
+        ("SADD @ job", "SPOP @", "SPOP @", []),
+        ("SADD @ job", "SPOP @", "SREM @ job", []),
+        ("SADD @ job", "SPOP @", "SMOVE @ @to job", []),
+        ("SADD @ job", "SPOP @", "RENAME @ @to", []),
+        ("SADD @ job", "SPOP @", "SADD @ other; SMOVE @ @to other", [b"job"]),
+        ("SADD @ job", "SPOP @", "DEL @; SADD @ job; SPOP @", [b"job"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMAX @", [b"a", b"1"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMIN @", [b"b", b"2"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @ 2", "ZPOPMIN @", [b"b", b"2"]),
+        ("ZINCRBY @ 1 a", "ZPOPMIN @", "ZINCRBY @ 2 a; ZPOPMIN @", []),
+        ("SET @ job", "GETDEL @", "GETDEL @", []),
+        ("SET @ job", "GETDEL @", "RENAME @ @to", []),
+        ("SET @ job", "GETDEL @", "GETSET @ next", [b"next"]),
+        ("SET @ job", "GETDEL @", "APPEND @ s", [b"jobs"]),
+        ("SET @ job", "GETDEL @", "SET @ next; GETDEL @", [b"job"]),
+        ("INCRBY @ 5", "GETDEL @", "INCR @", [b"5"]),
+        ("SET @ 100; INCRBY @ 5", "GETDEL @", "INCR @; GETDEL @", []),
+        ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
+    ],
+)
+def test_a_take_gets_what_no_other_client_has_got(conflicts, creation, take, meanwhile, wanted) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
+    client = left_in_doubt(cluster, take)
+    assert not isinstance(cluster.call(cluster.second, on_key(meanwhile)), Exception)
+    cluster.heal()
+    assert flat(reply_of(cluster, client)) == wanted
+
+
+def test_two_regions_share_the_increments_of_a_counter() -> None:
+    cluster = Regions()
+    cluster.call(EU[0], on_key("SET @ 100; INCRBY @ 5; wait 500; PING"))
+    transmit = cluster.transmit
+
+    def keep_in_region(sender: int, target: int, message: Any) -> None:
+        if not (sender in US and target not in US and isinstance(message, (FarWrite, Write))):
+            transmit(sender, target, message)
+
+    cluster.transmit = keep_in_region
+    cluster.call(US[0], on_key("INCRBY @ 20"))
+    client = send(cluster, US[0], on_key("GETDEL @"))
+    cluster.world.run(190)
+    cluster.part(*US)
+    cluster.transmit = transmit
+    assert cluster.call(EU[0], on_key("wait 3000; INCR @; GETDEL @")) == b"106"
+    cluster.heal()
+    assert reply_of(cluster, client) == b"20" and cluster.counter("takes_in_doubt")
+    assert cluster.call(AP[0], on_key("wait 3000; GET @")) is None
+
+
+def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
+    cluster, members = Cluster(), sorted(b"m%d" % number for number in range(3_000))
+    cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.first, Write)
+    late = send(cluster, cluster.first, on_key("SPOP @ 1400"))
+    early = cluster.call(cluster.second, on_key("wait 300; SPOP @ 1400"))
+    let_go()
+    cluster.heal()
+    share = reply_of(cluster, late)
+    assert 0 < len(share) < len(early) == 1_400
+    assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
+
+
+def test_a_value_that_keeps_changing_is_taken_as_it_was_noticed() -> None:
+    cluster = Cluster()
+    notices = change_after_each_notice(cluster, 100, lambda message: False)
+    assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
+    assert cluster.call(cluster.first, on_key("GET @")) == b"%d" % len(notices)
+
+
+@pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
+def test_receipts_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "SPOP @")
+    cluster.call(cluster.second, on_key(meanwhile))
+    others = sorted(set(cluster.nodes) - {cluster.first})
+    for node in others:
+        cluster.kill(node)
+    cluster.come_back(*others)
+    cluster.heal()
+    assert reply_of(cluster, client) == wanted
+
+
+def test_replicas_that_restart_before_another_pop_still_ask_for_its_receipt() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "SPOP @")
+    others = sorted(set(cluster.nodes) - {cluster.first})
+    for node in others:
+        cluster.kill(node)
+    cluster.come_back(*others)
+    assert cluster.call(cluster.second, on_key("wait 1000; SPOP @")) == b"job"
+    cluster.heal()
+    assert reply_of(cluster, client) is None
+
+
+@pytest.mark.parametrize(
+    ("creation", "take", "state"), [("SADD @ a", "SPOP @", "SCARD @"), ("ZADD @ 1 a", "ZPOPMIN @", "ZCARD @")]
+)
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_the_element_of_a_client_that_has_left_goes_back_with_its_lifetime(creation, take, state, is_taken) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
+    client = left_in_doubt(cluster, take)
+    client.connection.connection_lost(None)
+    cluster.call(cluster.second, on_key(take if is_taken else "PING"))
+    cluster.heal()
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
+    assert cluster.call(cluster.second, on_key(state)) == (not is_taken)
+    assert is_taken or 900 < cluster.call(cluster.second, on_key("TTL @")) < 1_000
+
+
+def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.world.run(TAKE_IN_DOUBT_MS_MAX)
+    assert taken_in(client.replies()[0]) == [b"job"]
+
+
+@pytest.mark.sources
+def test_replicas_that_have_dropped_receipts_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(receipts, "RECEIPT_SPANS_MAX", 4)
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.call(cluster.second, on_key("; ".join(["GETDEL @; SET @ next"] * 5)))
+    cluster.heal()
+    assert taken_in(reply_of(cluster, client)) == [b"job"]
+
+
+def test_receipts_are_left_only_for_a_while_after_a_doubt() -> None:
+    cluster = Cluster()
+
+    def leaves_receipts() -> bool:
+        cluster.sent.clear()
+        cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; RENAME @ @to"))
+        return any(isinstance(message, ReceiptsWrite) for _, _, message in cluster.sent)
+
+    def stored() -> int:
+        return sum(len(list(one.scan(Space.META, b"receipts ", b"receipts!"))) for one in cluster.engines.values())
+
+    assert not leaves_receipts()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.heal()
+    assert reply_of(cluster, client) == b"job" and leaves_receipts() and stored()
+    cluster.world.run(RECEIPTS_KEPT_MS + 2_000)
+    assert not leaves_receipts() and not stored()
+
+
+def test_a_lost_reply_does_not_lose_the_value() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job"))
+    let_go = hold_back(cluster, cluster.first, ForwardReply)
+    client = send(cluster, cluster.second, on_key("GETDEL @"))
+    cluster.world.run(1_500)
+    let_go()
+    assert reply_of(cluster, client) == b"job"
+
+
+def begin_fault(cluster: Cluster, rng: random.Random, node: int, idle: list[int]) -> Callable[[], object]:
+    """Returns its end. Only `idle` nodes die, because they have no clients."""
+    other = rng.choice(sorted(set(cluster.nodes) - {node}))
+    match rng.choice(["mute", "slow", "cut", "part", "region", "kill"]):
+        case "mute":
+            cluster.muted.add(node)
+            return partial(cluster.muted.discard, node)
+        case "slow":
+            cluster.delay_ms[node] = rng.choice((150, 400, 1_200))
+            return partial(cluster.delay_ms.pop, node, 0)
+        case "cut":
+            cluster.cut(node, other)
+        case "kill" if idle:
+            cluster.kill(victim := idle.pop())
+            return lambda: (cluster.join(victim), idle.append(victim))
+        case kind:
+            side = next(one for one in (EU, US, AP) if node in one) if kind == "region" else (node,)
+            for one in set(side) & set(cluster.nodes):
+                for far in set(cluster.nodes) - set(side):
+                    cluster.cut(one, far)
+    return cluster.heal
+
+
+def work_through_faults(cluster: Cluster, seed: int, take: str) -> list[Any]:
+    """Workers take until the faults end. Returns their replies."""
+    rng = random.Random(seed)
+    idle = rng.sample(cluster.preference_list(b"{k}")[0], rng.choice((0, 1, 1, 2)))
+    nodes = [node for node in cluster.nodes if node not in idle] * 2
+    workers, replies, ends = [send(cluster, node, on_key(take)) for node in nodes], [], []
+    for step in range(4_000):
+        cluster.world.run(rng.choice((1, 5, 40)) if ends else 1 + 9 * rng.random() * isinstance(cluster, Regions))
+        writers = [sender for sender, _, message in cluster.sent[-6:] if isinstance(message, (Write, PartialWrite))]
+        cluster.sent.clear()
+        if writers and step < 600 and rng.random() < 0.4 and len(ends) < 2:
+            ends.append(begin_fault(cluster, rng, writers[-1], idle))
+        elif ends and (step >= 600 or rng.random() < 0.02):
+            ends.pop(0)()
+        for place, worker in enumerate(workers):
+            if worker is not None and rng.random() < 0.3 and (found := worker.replies()):
+                replies += found
+                line = "INCRBY @ 7" if take == "GETDEL @" and rng.random() < 0.6 else take
+                workers[place] = send(cluster, nodes[place], on_key(line)) if step < 600 else None
+        if not any(workers) and not ends:
+            break
+    assert not any(workers)
+    cluster.world.run(8_000)
+    return replies
+
+
+def assert_each_job_once(cluster: Cluster, seed: int) -> None:
+    jobs = [b"job%d" % number for number in range(900)]
+    take = ("ZPOPMIN @", "ZPOPMAX @ 3")[seed % 2]
+    cluster.call(1, on_key(f"ZADD @ {b' '.join(b'1 ' + job for job in jobs).decode()}; wait 1000; PING"))
+    replies = work_through_faults(cluster, seed, take)
+    assert not [one for one in replies if str(one).startswith("UNKNOWN")]
+    found = [part for part in flat([replies, cluster.call(1, on_key("ZRANGE @ 0 -1"))]) if part in jobs]
+    assert Counter(found) == Counter(jobs)
+
+
+SEEDS = range(4)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("layout", [Cluster, Regions])
+def test_each_job_is_delivered_once_through_random_faults(layout: type[Cluster], seed: int) -> None:
+    assert_each_job_once(layout(), seed)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("layout", [Cluster, Regions])
+def test_each_increment_is_drained_once_through_random_faults(layout: type[Cluster], seed: int) -> None:
+    cluster = layout()
+    replies = work_through_faults(cluster, seed, "GETDEL @")
+    drained = sum(int(one) for one in [*replies, cluster.call(1, on_key("GET @"))] if isinstance(one, bytes))
+    done, unknown = sum(isinstance(one, int) for one in replies), sum("UNKNOWN" in str(one) for one in replies)
+    assert not any(map(taken_in, replies)) and 7 * done <= drained <= 7 * (done + unknown)
+
+
+@pytest.mark.sources
+def test_the_faults_show_a_missing_receipt(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doubts, "rivals_of", lambda *arguments: [])
+    with pytest.raises(AssertionError, match="Counter"):
+        for seed in SEEDS:
+            assert_each_job_once(Cluster(), seed)
