@@ -42,12 +42,17 @@ async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
     while True:
         try:
             return reader()
-        except PagesMissing as missing:
-            failure = await steps.Wait[Failure | None](partial(store.fetch_pages, missing))
         except StorageError as error:
-            failure = Failure("unavailable", f"this node's disk failed: {error}")
-        if failure is not None:
-            raise Failed(failure)
+            await fetch_missing(store, error)
+
+
+async def fetch_missing(store: KeyStore, error: StorageError) -> None:
+    """Prepare to repeat a read that has raised `error`, or raise `Failed`."""
+    if not isinstance(error, PagesMissing):
+        raise Failed(Failure("unavailable", f"this node's disk failed: {error}"))
+    failure = await steps.Wait[Failure | None](partial(store.fetch_pages, error))
+    if failure is not None:
+        raise Failed(failure)
 
 
 def members_in(session: Session, key: Key, found: GetResult) -> Members:

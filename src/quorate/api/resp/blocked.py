@@ -314,6 +314,12 @@ class BlockedClient:
         self._retry = Timer(self._server.scheduler, delay_ms, self.advance)
 
 
+async def pause_among_keys(call: Call, place: int) -> None:
+    """For a loop in `Request.take`. A transaction's copies answer immediately, so no other request would run."""
+    if place and not place % limits.FAN_OUT_REQUESTS_MAX:
+        await call.pause()
+
+
 def blocking(
     name: str,
     parse: Callable[[Call, list[bytes]], Request],

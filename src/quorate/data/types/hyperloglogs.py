@@ -8,6 +8,7 @@ from quorate.core.cells import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.core.changes import RAISE, Change
 from quorate.core.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.core.record_types import Cells
+from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
@@ -16,7 +17,8 @@ from quorate.data.types import cells
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
     """True if the key is new, or its estimate may have changed."""
-    return await _raise(session, key, registers_of(elements))
+    sketches = await slices.converted(session, elements.copy(), registers_of)
+    return await _raise(session, key, sketches[0] if len(sketches) == 1 else greatest_bytes(sketches))
 
 
 async def count(session: Session, keys: Sequence[Key]) -> int:

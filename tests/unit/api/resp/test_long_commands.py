@@ -2,15 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 import pytest
 
+from quorate.api.resp.commands.streams import groups as group_commands
 from quorate.core.buckets import BucketProperties
 from quorate.data.glob import compile_glob, matches
+from quorate.data.session import Session
+from quorate.data.slices import ITEMS_PER_TURN
+from quorate.data.types.streams import groups, stored
 from tests.unit.isolated_sessions import Clients
 
 KEYS = [f"k{number}" for number in range(1_000)]
 WIDE = [b"%03d" % number * 3_000 for number in range(300)]
 """More than is read in one turn."""
+IDS = [f"{number}-1" for number in range(1, 301)]
+
+
+def calls_between_pauses(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[int]:
+    """The list grows while commands run."""
+    counts, method, pause = [0], getattr(owner, name), Session.pause
+
+    def counted(self: Any, *arguments: Any) -> Any:
+        counts[-1] += getattr(self, "workspace", True) is not None  # Other sessions wait for the node.
+        return method(self, *arguments)
+
+    def paused(self: Session, delay_ms: float = 0) -> Any:
+        counts.append(0)
+        return pause(self, delay_ms)
+
+    monkeypatch.setattr(owner, name, counted)
+    monkeypatch.setattr(Session, "pause", paused)
+    return counts
 
 
 @pytest.mark.parametrize("name", ["MGET", "EXISTS", "DEL", "SUNION", "PFCOUNT"])
@@ -57,6 +82,58 @@ def test_another_client_is_answered_while_a_large_collection_is_read(words: tupl
     slow.send(words)
     other.send(("PING",))
     assert other.replies() == [b"PONG", reply]
+
+
+@pytest.mark.parametrize("name", ["BLPOP", "LMPOP", "XREAD"])
+@pytest.mark.sources
+def test_a_pop_or_read_of_many_keys_works_in_steps(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    client, steps = Clients().client(), calls_between_pauses(monkeypatch, Session, "get")
+    client.call(*(("XADD", KEYS[-1], "1-1", "a", "b") if name == "XREAD" else ("RPUSH", KEYS[-1], "a")))
+    words = {"BLPOP": (*KEYS, 0), "LMPOP": (len(KEYS), *KEYS, "LEFT"), "XREAD": ("STREAMS", *KEYS, *[0] * len(KEYS))}
+    assert KEYS[-1] in str(client.call(name, *words[name]))
+    assert sum(steps) >= len(KEYS) and max(steps) < len(KEYS) / 2
+
+
+@pytest.mark.parametrize(
+    ("words", "found"),
+    [
+        (("XREADGROUP", "GROUP", "new", "b", "STREAMS", "b:s", ">"), lambda reply: len(reply[0][1])),
+        (("XREADGROUP", "GROUP", "g", "a", "STREAMS", "b:s", 0), lambda reply: len(reply[0][1])),
+        (("XCLAIM", "b:s", "g", "b", 0, *IDS), len),
+        (("XAUTOCLAIM", "b:s", "g", "b", 0, 0, "COUNT", len(IDS)), lambda reply: len(reply[1])),
+        (("XPENDING", "b:s", "g", "-", "+", len(IDS), "a"), len),
+        (("XINFO", "STREAM", "b:s", "FULL", "COUNT", 0), lambda reply: len(reply[reply.index(b"entries") + 1])),
+        (("XACK", "b:s", "g", *IDS, IDS[0]), int),
+        (("XDEL", "b:s", *IDS, IDS[0]), int),
+        (("XGROUP", "DELCONSUMER", "b:s", "g", "a"), int),
+    ],
+    ids=lambda words: words[0] if isinstance(words, tuple) else "",
+)
+@pytest.mark.sources
+def test_a_command_on_many_entries_works_in_steps(
+    words: tuple[object, ...], found: Callable[[Any], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (stored, groups, group_commands):
+        monkeypatch.setattr(module, "VISITS_PER_STEP", 8)
+    clients = Clients(4)
+    client = clients.client(clients.cluster.preference_list(b"s")[1][0])  # It has to fetch the pages.
+    client.together(("MULTI",), *[("XADD", "b:s", one, "a", "b") for one in IDS], ("EXEC",))
+    for group in ("g", "new"):
+        client.call("XGROUP", "CREATE", "b:s", group, 0)
+    client.call("XREADGROUP", "GROUP", "g", "a", "STREAMS", "b:s", ">")
+    steps = calls_between_pauses(monkeypatch, stored.Stream, "_get")
+    client.send(words)
+    (reply,) = client.replies(1_000)
+    assert found(reply) == len(IDS)
+    assert sum(steps) >= len(IDS) and max(steps) < len(IDS) / 2
+
+
+def test_many_elements_of_a_hyperloglog_count_as_if_they_were_added_in_parts() -> None:
+    client, elements = Clients().client(), range(2 * ITEMS_PER_TURN + 1)
+    client.call("PFADD", "whole", *elements)
+    for first in range(3):
+        client.call("PFADD", "parts", *elements[first::3])
+    assert client.call("PFCOUNT", "whole") == client.call("PFCOUNT", "parts") == pytest.approx(len(elements), rel=0.02)
 
 
 def test_a_script_reads_a_large_collection_without_pauses() -> None:

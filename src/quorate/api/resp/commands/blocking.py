@@ -11,7 +11,7 @@ from math import isfinite
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, Taken, blocking
+from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands import scores
@@ -71,7 +71,8 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
     name_of = {call.key(name): name for name in reversed(names)}
 
     async def take(inside: Call, keys: Sequence[Key], waited: bool) -> Taken | None:
-        for key in keys:
+        for at, key in enumerate(keys):
+            await pause_among_keys(inside, at)
             if waited and not await queues.holds(inside, key, kind):
                 continue
             if taken := await queues.take(inside, key, kind, last, count):

@@ -1,17 +1,20 @@
-"""Runs the pure functions of `entries` and `groups` on a key. A function may run several times."""
+"""Runs the pure functions of `entries` and `groups` on a key. A function may run several times.
+
+One that may touch many entries is a generator, and other requests run between its steps.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, TypeVar, overload
 
 from quorate.core.cells import STREAM
-from quorate.core.changes import Change
-from quorate.core.errors import CallerError
+from quorate.core.errors import CallerError, StorageError
 from quorate.core.limits import COLLECTION_READ_BYTES_MAX
-from quorate.core.pages.members import TOO_MUCH, Members
-from quorate.data import paged_reads
+from quorate.core.pages.members import TOO_MUCH
+from quorate.core.steps import Divided
+from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
@@ -25,9 +28,23 @@ _ENTRY_BYTES: Final = 32
 """What an entry counts for beside its fields."""
 
 
-async def read(session: Session, key: Key, function: Callable[[Stream], T]) -> T:
+Function = Callable[[Stream], Divided[T] | T]
+
+
+async def read(session: Session, key: Key, function: Function[T]) -> T:
     require_streams(session.database.store, [key])
-    return await cells.look(session, key, STREAM, lambda members: function(Stream(members, session.now_ms())))
+    return (await _run(session, key, function))[0]
+
+
+async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, Stream]:
+    members = await cells.members_of(session, key, STREAM)
+    while True:
+        try:
+            stream = Stream(members, session.now_ms())
+            result = function(stream)
+            return await slices.stepped(session, result) if isinstance(result, Generator) else result, stream
+        except StorageError as error:
+            await paged_reads.fetch_missing(session.store, error)
 
 
 async def entries(
@@ -53,16 +70,16 @@ async def entries(
         await session.pause()
 
 
-async def update(session: Session, key: Key, function: Callable[[Stream], T]) -> T:
+@overload
+async def update(session: Session, key: Key, function: Callable[[Stream], Divided[T]]) -> T: ...
+@overload
+async def update(session: Session, key: Key, function: Function[T]) -> T: ...
+async def update(session: Session, key: Key, function: Function[T]) -> T:
     """Run `function`, and store its changes atomically."""
 
     async def body(inside: Session) -> T:
-        def run(members: Members) -> tuple[T, list[Change]]:
-            stream = Stream(members, inside.now_ms())
-            return function(stream), stream.changes()
-
-        result, changes = await cells.look(inside, key, STREAM, run)
-        if changes:
+        result, stream = await _run(inside, key, function)
+        if changes := stream.changes():
             await cells.change(inside, key, changes)
         return result
 
@@ -70,7 +87,7 @@ async def update(session: Session, key: Key, function: Callable[[Stream], T]) ->
     return await atomically(session, [key], body)
 
 
-async def remove_in_steps(session: Session, key: Key, step: Callable[[Stream], tuple[int, bool]]) -> int:
+async def remove_in_steps(session: Session, key: Key, step: Function[tuple[int, bool]]) -> int:
     """Repeat a `step` that gives how much it has removed, and whether more is left. Returns the sum."""
     total, more = 0, True
     while more:

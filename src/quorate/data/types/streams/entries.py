@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.core.errors import CallerError
-from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream
+from quorate.core.steps import Divided
+from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
 
 _BLOCK: Final = 100
 """An approximate trim removes multiples of this, as Redis does by default. So most appends remove nothing."""
@@ -47,10 +48,15 @@ def add(stream: Stream, wanted: NewId, fields: list[bytes]) -> Id:
     return entry_id
 
 
-def delete(stream: Stream, ids: Sequence[Id]) -> int:
-    found = [entry_id for entry_id in dict.fromkeys(ids) if stream.fields(entry_id) is not None]
-    for entry_id in found:
-        stream.set_entry(entry_id, None)
+def delete(stream: Stream, ids: Sequence[Id]) -> Divided[int]:
+    found: list[Id] = []
+
+    def remove(entry_id: Id) -> None:
+        if stream.fields(entry_id) is not None:
+            stream.set_entry(entry_id, None)
+            found.append(entry_id)
+
+    yield from each(ids, remove)
     if found:
         head = stream.head()
         stream.set_head(head._replace(deleted_max=max(head.deleted_max, *found)))

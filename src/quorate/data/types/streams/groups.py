@@ -9,7 +9,19 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorate.data.types.streams.stored import STEP_ENTRIES_MAX, UNKNOWN, Consumer, Entry, Group, Id, Pending, Stream
+from quorate.core.steps import Divided
+from quorate.data.types.streams.stored import (
+    STEP_ENTRIES_MAX,
+    UNKNOWN,
+    VISITS_PER_STEP,
+    Consumer,
+    Entry,
+    Group,
+    Id,
+    Pending,
+    Stream,
+    each,
+)
 
 _SEEN_STEP_MS: Final = 1_000
 """A read of pending entries updates its consumer's time only this often, because that is a write."""
@@ -90,15 +102,14 @@ def create(stream: Stream, name: bytes, group: Group) -> None:
     stream.set_group(name, group)
 
 
-def destroy(stream: Stream, name: bytes) -> tuple[int, bool]:
+def destroy(stream: Stream, name: bytes) -> Divided[tuple[int, bool]]:
     """One step: 1 if the group is gone now, and whether another step must follow. The group may be absent."""
     if stream.group(name) is None:
         return 0, False
-    if _drop_pending(stream, name, None)[1]:
+    if (yield from _drop_pending(stream, name, None))[1]:
         return 0, True
     consumers = stream.consumers(name, STEP_ENTRIES_MAX)
-    for consumer, _ in consumers:
-        stream.set_consumer(name, consumer, None)
+    yield from each(consumers, lambda consumer: stream.set_consumer(name, consumer[0], None))
     if len(consumers) == STEP_ENTRIES_MAX:
         return 0, True
     stream.set_group(name, None)
@@ -112,19 +123,18 @@ def create_consumer(stream: Stream, group: bytes, consumer: bytes) -> bool:
     return is_new
 
 
-def delete_consumer(stream: Stream, group: bytes, consumer: bytes) -> tuple[int, bool]:
+def delete_consumer(stream: Stream, group: bytes, consumer: bytes) -> Divided[tuple[int, bool]]:
     """One step: how many pending entries it has dropped, and whether another step must follow."""
-    dropped, more = _drop_pending(stream, group, consumer)
+    dropped, more = yield from _drop_pending(stream, group, consumer)
     if not more and stream.consumer(group, consumer) is not None:
         stream.set_consumer(group, consumer, None)
     return dropped, more
 
 
-def _drop_pending(stream: Stream, group: bytes, consumer: bytes | None) -> tuple[int, bool]:
-    found = list(islice(stream.each_pending(group, consumer), STEP_ENTRIES_MAX))
-    for entry_id, _ in found:
-        stream.set_pending(group, entry_id, None)
-    return len(found), len(found) == STEP_ENTRIES_MAX
+def _drop_pending(stream: Stream, group: bytes, consumer: bytes | None) -> Divided[tuple[int, bool]]:
+    found = islice(stream.each_pending(group, consumer), STEP_ENTRIES_MAX)
+    count = len((yield from each(found, lambda one: stream.set_pending(group, one[0], None))))
+    return count, count == STEP_ENTRIES_MAX
 
 
 def _note_seen(stream: Stream, group: bytes, name: bytes) -> None:
@@ -137,66 +147,75 @@ def _note_active(stream: Stream, group: bytes, name: bytes) -> None:
     stream.set_consumer(group, name, Consumer(stream.now_ms, stream.now_ms))
 
 
-def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledged: bool) -> Delivery | None:
+def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledged: bool) -> Divided[Delivery | None]:
     """Give a consumer up to `count` new entries. `acknowledged`: they do not become pending.
 
     As in Redis 7.0, a read that finds nothing writes nothing, not even a new consumer.
     """
     before = after = existing(stream, name)
-    entries = stream.entries(before.last + 1, limit=min(count, STEP_ENTRIES_MAX))
+    entries = yield from stream.entries_in_steps(before.last + 1, min(count, STEP_ENTRIES_MAX))
     if not entries:
         return None
     progress, pending = Progress(stream), None if acknowledged else Pending(consumer, stream.now_ms, 1)
     for entry_id, _ in entries:
         after = progress.advanced(after, entry_id)
-        if pending is not None:
-            stream.set_pending(name, entry_id, pending)
+    if pending is not None:
+        yield from each(entries, lambda entry: stream.set_pending(name, entry[0], pending))
     stream.set_group(name, after)
     _note_active(stream, name, consumer)
     return Delivery(entries, before, after, pending)
 
 
-def take_back(stream: Stream, name: bytes, delivery: Delivery) -> None:
+def take_back(stream: Stream, name: bytes, delivery: Delivery) -> Divided[None]:
     """Undo `deliver`. If the group has moved on, or is absent, the entries stay as they are."""
-    ids = [entry_id for entry_id, _ in delivery.entries]
-    if stream.group(name) == delivery.after and all(stream.pending(name, one) == delivery.pending for one in ids):
+    if stream.group(name) != delivery.after:
+        return
+    if all((yield from each(delivery.entries, lambda entry: stream.pending(name, entry[0]) == delivery.pending))):
         stream.set_group(name, delivery.before)
-        for entry_id in ids:
-            stream.set_pending(name, entry_id, None)
+        yield from each(delivery.entries, lambda entry: stream.set_pending(name, entry[0], None))
 
 
 def redeliver(
     stream: Stream, group: bytes, consumer: bytes, after: Id, count: int
-) -> list[tuple[Id, list[bytes] | None]]:
+) -> Divided[list[tuple[Id, list[bytes] | None]]]:
     """A consumer's own pending entries. One that was deleted has no fields."""
-    found = []
-    own = stream.each_pending(group, consumer, after + 1)
-    for entry_id, pending in list(islice(own, min(count, STEP_ENTRIES_MAX))):
+
+    def deliver_again(one: tuple[Id, Pending]) -> tuple[Id, list[bytes] | None]:
+        entry_id, pending = one
         fields = stream.fields(entry_id)
         if fields is not None:
             stream.set_pending(group, entry_id, Pending(consumer, stream.now_ms, pending.deliveries + 1))
-        found.append((entry_id, fields))
+        return entry_id, fields
+
+    own = stream.each_pending(group, consumer, after + 1)
+    found = yield from each(islice(own, min(count, STEP_ENTRIES_MAX)), deliver_again)
     _note_seen(stream, group, consumer)
     return found
 
 
-def acknowledge(stream: Stream, group: bytes, ids: Sequence[Id]) -> int:
+def acknowledge(stream: Stream, group: bytes, ids: Sequence[Id]) -> Divided[int]:
     """The group may be absent."""
-    found = [entry_id for entry_id in dict.fromkeys(ids) if stream.pending(group, entry_id) is not None]
-    for entry_id in found:
-        stream.set_pending(group, entry_id, None)
-    return len(found)
+
+    def remove(entry_id: Id) -> bool:
+        is_pending = stream.pending(group, entry_id) is not None
+        if is_pending:
+            stream.set_pending(group, entry_id, None)
+        return is_pending
+
+    return sum((yield from each(ids, remove)))
 
 
-def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> list[Entry]:
+def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> Divided[list[Entry]]:
     group = existing(stream, name)
     if how.last > group.last:
         stream.set_group(name, group._replace(last=how.last))
-    claimed = [(entry_id, _claim_one(stream, name, how, entry_id)) for entry_id in ids]
+    claimed = yield from each(ids, lambda entry_id: (entry_id, _claim_one(stream, name, how, entry_id)))
     return [(entry_id, fields) for entry_id, fields in claimed if fields is not None]
 
 
-def claim_idle(stream: Stream, group: bytes, how: Claim, first: Id, count: int) -> tuple[Id, list[Entry], list[Id]]:
+def claim_idle(
+    stream: Stream, group: bytes, how: Claim, first: Id, count: int
+) -> Divided[tuple[Id, list[Entry], list[Id]]]:
     """XAUTOCLAIM: where to continue (0: at the beginning), the claimed entries, and the ids of deleted ones."""
     claimed: list[Entry] = []
     deleted: list[Id] = []
@@ -204,6 +223,8 @@ def claim_idle(stream: Stream, group: bytes, how: Claim, first: Id, count: int) 
     for scanned, (entry_id, _) in enumerate(stream.each_pending(group, None, first)):
         if scanned == _SCANNED_PER_CLAIM * count or len(claimed) + len(deleted) == count:
             return entry_id, claimed, deleted
+        if scanned and not scanned % VISITS_PER_STEP:
+            yield
         fields = _claim_one(stream, group, how, entry_id)
         if fields is not None:
             claimed.append((entry_id, fields))

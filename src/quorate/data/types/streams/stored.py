@@ -13,17 +13,22 @@ arrays. No count is stored: a count is the distance between two names.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from msgspec import msgpack
 
 from quorate.core.cells import STREAM
 from quorate.core.changes import ASSIGN, REMOVE, Change
 from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX
-from quorate.core.pages.members import Members
+from quorate.core.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.core.pages.layout import size_of
+from quorate.core.pages.members import TOO_MUCH, Members
 from quorate.core.record_types import Cell
+from quorate.core.steps import Divided
+
+T = TypeVar("T")
+U = TypeVar("U")
 
 Id = int
 """Milliseconds in the upper 64 bits, and a sequence number in the lower."""
@@ -32,6 +37,8 @@ ID_MAX: Final = (1 << 128) - 1
 UNKNOWN: Final = -1
 STEP_ENTRIES_MAX: Final = CELLS_MAX // 10
 """How many entries one write delivers, claims or trims. Each takes up to three changes."""
+VISITS_PER_STEP: Final = 256
+"""How many entries a command works on before other requests run."""
 INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 _ID_BYTES: Final = 16
 _CONSUMER, _ENTRY, _GROUP, _HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
@@ -79,6 +86,16 @@ def parse_id(text: bytes, sequence: int = 0) -> Id:
     return int(parts[0]) << 64 | (int(parts[1]) if len(parts) > 1 else sequence)
 
 
+def each(items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
+    """`visit` of each item, in steps."""
+    results: list[U] = []
+    for item in items:
+        results.append(visit(item))
+        if not len(results) % VISITS_PER_STEP:
+            yield
+    return results
+
+
 class Stream:
     """Reads a stream, and collects changes. Reads of one cell see these changes; ranges and counts do not."""
 
@@ -111,6 +128,19 @@ class Stream:
 
     def entries(self, first: Id = 0, last: Id = ID_MAX, limit: int = -1, reverse: bool = False) -> list[Entry]:
         return [(_id(cell.name), _value(cell)) for cell in self._range(_ENTRY, first, last, limit, reverse)]
+
+    def entries_in_steps(self, first: Id, limit: int) -> Divided[list[Entry]]:
+        """Raises `CallerError` if they are too large for one command."""
+        found, size_bytes, step = list[Entry](), 0, min(_CHUNK, self._members.chunk_members())
+        while True:
+            cells = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
+            found += [(_id(cell.name), _value(cell)) for cell in cells]
+            if len(cells) < step:
+                return found
+            first, size_bytes = found[-1][0] + 1, size_bytes + size_of(cells)
+            if size_bytes > COLLECTION_READ_BYTES_MAX:
+                raise CallerError(TOO_MUCH)
+            yield
 
     def first_ids(self, count: int) -> list[Id]:
         return [_id(cell.name) for cell in self._range(_ENTRY, 0, ID_MAX, count)]

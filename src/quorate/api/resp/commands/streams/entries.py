@@ -9,9 +9,10 @@ from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, number, options
 from quorate.core.errors import CallerError
+from quorate.core.steps import Divided
 from quorate.data.types.streams import access, entries
 from quorate.data.types.streams.entries import NewId, Trim
-from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, parse_id
+from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, each, parse_id
 
 
 class _Options(NamedTuple):
@@ -101,8 +102,9 @@ async def xtrim(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def xdel(call: Call, arguments: list[bytes]) -> bytes:
-    def delete(stream: Stream) -> int:
-        return entries.delete(stream, [parse_id(text) for text in arguments[2:]]) if stream.exists else 0
+    def delete(stream: Stream) -> Divided[int]:
+        ids = yield from each(arguments[2:] if stream.exists else (), parse_id)
+        return (yield from entries.delete(stream, ids))
 
     return replies.integer(await access.update(call, call.key(arguments[1]), delete))
 

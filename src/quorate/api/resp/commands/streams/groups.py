@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from quorate.api.resp import replies
@@ -11,9 +10,10 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, number, options
 from quorate.core.errors import CallerError
+from quorate.core.steps import Divided
 from quorate.data.types.streams import access, groups
 from quorate.data.types.streams.groups import Claim
-from quorate.data.types.streams.stored import UNKNOWN, Entry, Group, Stream, id_text, parse_id
+from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Entry, Group, Stream, each, id_text, parse_id
 
 _SUBCOMMANDS: Final = {
     b"CREATE": (5, ANY_NUMBER),
@@ -60,7 +60,7 @@ async def xgroup(call: Call, arguments: list[bytes]) -> bytes:
             lambda stream: refusal(stream) or replies.integer(groups.create_consumer(stream, name, arguments[4])),
         )
 
-    def step(stream: Stream) -> tuple[int, bool]:
+    def step(stream: Stream) -> Divided[tuple[int, bool]]:
         return (
             groups.destroy(stream, name) if action == b"DESTROY" else groups.delete_consumer(stream, name, arguments[4])
         )
@@ -92,10 +92,11 @@ async def _set_position(call: Call, arguments: list[bytes], creates: bool) -> by
 
 
 async def xack(call: Call, arguments: list[bytes]) -> bytes:
-    def acknowledge(stream: Stream) -> int:
+    def acknowledge(stream: Stream) -> Divided[int]:
         if stream.group(arguments[2]) is None:
             return 0
-        return groups.acknowledge(stream, arguments[2], [parse_id(text) for text in arguments[3:]])
+        ids = yield from each(arguments[3:], parse_id)
+        return (yield from groups.acknowledge(stream, arguments[2], ids))
 
     return replies.integer(await access.update(call, call.key(arguments[1]), acknowledge))
 
@@ -112,22 +113,26 @@ async def xpending(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError(SYNTAX)
     count, first, last = max(0, number(rest[2])), bound(rest[0], high=False), bound(rest[1], high=True)
 
-    def rows(stream: Stream) -> bytes:
-        found = (
-            [id_text(entry_id), one.consumer, idle_ms, one.deliveries]
-            for entry_id, one in stream.each_pending(group, rest[3] if len(rest) == 4 else None, first, last)
-            if (idle_ms := groups.idle_ms(stream, one.delivered_ms)) >= idle_ms_min
-        )
-        return replies.encode(list(islice(found, count)), call.resp3)
+    def rows(stream: Stream) -> Divided[bytes]:
+        found: list[bytes] = []
+        pending = stream.each_pending(group, rest[3] if len(rest) == 4 else None, first, last)
+        for scanned, (entry_id, one) in enumerate(pending):
+            if len(found) == count:
+                break
+            if scanned and not scanned % VISITS_PER_STEP:
+                yield
+            if (idle_ms := groups.idle_ms(stream, one.delivered_ms)) >= idle_ms_min:
+                found.append(replies.encode([id_text(entry_id), one.consumer, idle_ms, one.deliveries], call.resp3))
+        return replies.array(found)
 
     return await access.read(call, key, in_group(arguments, rows))
 
 
-def _summary(stream: Stream, group: bytes, resp3: bool) -> bytes:
+def _summary(stream: Stream, group: bytes, resp3: bool) -> Divided[bytes]:
     count = stream.pending_count(group)
     if not count:
         return replies.array([replies.integer(0), replies.null(resp3), replies.null(resp3), replies.null_array(resp3)])
-    counts = [(name, stream.pending_count(group, name)) for name, _ in stream.consumers(group)]
+    counts = yield from each(stream.consumers(group), lambda one: (one[0], stream.pending_count(group, one[0])))
     ends = [next(stream.each_pending(group))[0], stream.last_pending(group)]
     return replies.encode([count, *map(id_text, ends), [[name, b"%d" % own] for name, own in counts if own]], resp3)
 
@@ -135,7 +140,7 @@ def _summary(stream: Stream, group: bytes, resp3: bool) -> bytes:
 async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XCLAIM key group consumer min-idle-time id [id …] [options]"""
 
-    def claim(stream: Stream) -> bytes:
+    def claim(stream: Stream) -> Divided[bytes]:
         idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XCLAIM")
         end = next((at for at in range(5, len(arguments)) if not arguments[at][:1].isdigit()), len(arguments))
         valued = (*_CLAIM_NUMBERS, b"LASTID")
@@ -154,8 +159,9 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
             deliveries=None if deliveries is None or deliveries < 0 else deliveries,
             last=parse_id(given.get(b"LASTID", b"0")),
         )
-        claimed = groups.claim(stream, arguments[2], how, [parse_id(text) for text in arguments[5:end]])
-        return _claimed(claimed, how, call.resp3)
+        ids = yield from each(arguments[5:end], parse_id)
+        claimed = yield from groups.claim(stream, arguments[2], how, ids)
+        return (yield from _claimed(claimed, how, call.resp3))
 
     return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
 
@@ -169,18 +175,17 @@ async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("COUNT must be > 0")
     how = Claim(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)
 
-    def claim(stream: Stream) -> bytes:
-        cursor, claimed, deleted = groups.claim_idle(stream, arguments[2], how, first, count)
-        return replies.array(
-            [id_reply(cursor), _claimed(claimed, how, call.resp3), replies.array(map(id_reply, deleted))]
-        )
+    def claim(stream: Stream) -> Divided[bytes]:
+        cursor, claimed, deleted = yield from groups.claim_idle(stream, arguments[2], how, first, count)
+        entries = yield from _claimed(claimed, how, call.resp3)
+        return replies.array([id_reply(cursor), entries, replies.array(map(id_reply, deleted))])
 
     return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
 
 
-def _claimed(entries: list[Entry], how: Claim, resp3: bool) -> bytes:
+def _claimed(entries: list[Entry], how: Claim, resp3: bool) -> Divided[bytes]:
     if how.counts:
-        return syntax.entries_reply(entries, resp3)
+        return (yield from syntax.entries_reply(entries, resp3))
     return replies.array([id_reply(entry_id) for entry_id, _ in entries])
 
 

@@ -11,9 +11,10 @@ from quorate.api.resp.command import ANY_NUMBER, READ
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.errors import CallerError
+from quorate.core.steps import Divided
 from quorate.data.types.streams import access
 from quorate.data.types.streams.groups import Progress, idle_ms
-from quorate.data.types.streams.stored import UNKNOWN, Consumer, Entry, Group, Stream, id_text
+from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Consumer, Entry, Group, Stream, each, id_text
 
 _SUBCOMMANDS: Final = {b"STREAM": (3, ANY_NUMBER), b"GROUPS": (3, 3), b"CONSUMERS": (4, 4), b"HELP": (2, 2)}
 _HELP: Final = [b"XINFO STREAM key [FULL [COUNT n]]", b"XINFO GROUPS key", b"XINFO CONSUMERS key group"]
@@ -25,21 +26,40 @@ async def xinfo(call: Call, arguments: list[bytes]) -> bytes:
     if subject == b"HELP":
         return replies.bulks(_HELP)
 
-    def reply(stream: Stream) -> bytes:
+    def reply(stream: Stream) -> Divided[bytes]:
         document: Any
         if not stream.exists:
             raise CallerError("no such key")
         if subject == b"STREAM":
-            document = _full(stream, _full_count(arguments[3:])) if arguments[3:] else _stream(stream)
+            document = (yield from _full(stream, _full_count(arguments[3:]))) if arguments[3:] else _stream(stream)
         elif subject == b"GROUPS":
-            document = [_group(stream, name, group) for name, group in stream.groups()]
+            document = yield from each(stream.groups(), lambda one: _group(stream, *one))
         elif stream.group(arguments[3]) is None:
             return syntax.no_group(arguments[2], arguments[3])
         else:
-            document = [_consumer(stream, arguments[3], name, one) for name, one in stream.consumers(arguments[3])]
-        return replies.encode(document, call.resp3)
+            document = yield from each(
+                stream.consumers(arguments[3]), lambda one: _consumer(stream, arguments[3], *one)
+            )
+        return (yield from _encoded(document, call.resp3))
 
     return await access.read(call, call.key(arguments[2]), reply)
+
+
+def _encoded(value: Any, resp3: bool) -> Divided[bytes]:
+    """`replies.encode`, in steps."""
+    if isinstance(value, dict):
+        parts = []
+        for name, one in value.items():
+            parts += [replies.encode(name, resp3), (yield from _encoded(one, resp3))]
+        return replies.pairs(parts, resp3)
+    if not isinstance(value, list):
+        return replies.encode(value, resp3)
+    parts = []
+    for one in value:
+        parts.append((yield from _encoded(one, resp3)) if isinstance(one, dict) else replies.encode(one, resp3))
+        if not len(parts) % VISITS_PER_STEP:
+            yield
+    return replies.array(parts)
 
 
 def _full_count(options: list[bytes]) -> int:
@@ -63,12 +83,12 @@ def _head(stream: Stream) -> dict[str, Any]:
     }
 
 
-def _shown(entries: list[Entry]) -> list[Any]:
-    return [[id_text(entry_id), fields] for entry_id, fields in entries]
+def _shown(entry: Entry) -> list[Any]:
+    return [id_text(entry[0]), entry[1]]
 
 
 def _stream(stream: Stream) -> dict[str, Any]:
-    first, last = [next(iter(_shown(stream.entries(limit=1, reverse=reverse))), None) for reverse in (False, True)]
+    first, last = [next(map(_shown, stream.entries(limit=1, reverse=reverse)), None) for reverse in (False, True)]
     return {**_head(stream), "groups": len(stream.groups()), "first-entry": first, "last-entry": last}
 
 
@@ -91,22 +111,26 @@ def _consumer(stream: Stream, group: bytes, name: bytes, consumer: Consumer) -> 
     }
 
 
-def _full(stream: Stream, count: int) -> dict[str, Any]:
-    groups = [_full_group(stream, name, group, count) for name, group in stream.groups()]
-    return {**_head(stream), "entries": _shown(stream.entries(limit=count)), "groups": groups}
+def _full(stream: Stream, count: int) -> Divided[dict[str, Any]]:
+    groups = []
+    for name, group in stream.groups():
+        groups.append((yield from _full_group(stream, name, group, count)))
+    entries = yield from stream.entries_in_steps(0, count)
+    return {**_head(stream), "entries": (yield from each(entries, _shown)), "groups": groups}
 
 
-def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> dict[str, Any]:
-    def pending(consumer: bytes | None) -> dict[str, Any]:
+def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Divided[dict[str, Any]]:
+    def pending(consumer: bytes | None) -> Divided[dict[str, Any]]:
         found = islice(stream.each_pending(name, consumer), count)
-        rows = [[id_text(entry_id), *(one if consumer is None else one[1:])] for entry_id, one in found]
+        rows = yield from each(found, lambda one: [id_text(one[0]), *(one[1] if consumer is None else one[1][1:])])
+        yield
         return {"pel-count": stream.pending_count(name, consumer), "pending": rows}
 
-    consumers = [
-        {"name": consumer, "seen-time": times.seen_ms, "active-time": times.active_ms, **pending(consumer)}
-        for consumer, times in stream.consumers(name)
-    ]
-    return {"name": name, **_position(stream, group), **pending(None), "consumers": consumers}
+    consumers = []
+    for consumer, times in stream.consumers(name):
+        own = yield from pending(consumer)
+        consumers.append({"name": consumer, "seen-time": times.seen_ms, "active-time": times.active_ms, **own})
+    return {"name": name, **_position(stream, group), **(yield from pending(None)), "consumers": consumers}
 
 
 COMMANDS = [on_keys("xinfo", xinfo, 2, ANY_NUMBER, "Describe a stream or its groups", READ, syntax.GROUP, (2, 2, 1))]

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, Taken, blocking
+from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.streams.syntax import (
@@ -21,7 +21,9 @@ from quorate.api.resp.commands.streams.syntax import (
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.cells import STREAM
 from quorate.core.errors import CallerError
+from quorate.core.steps import Divided
 from quorate.core.store import Failure
+from quorate.data import slices
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.types import queues
@@ -102,6 +104,8 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
     async def take(inside: Call, chosen: Sequence[Key], waited: bool) -> Taken | None:
         found, wanted = [], set(chosen)
         for at, key in enumerate(keys):
+            if key in wanted:
+                await pause_among_keys(inside, at)
             if key not in wanted or (waited and not await queues.holds(inside, key, STREAM)):
                 continue
             start = after[at]
@@ -139,23 +143,25 @@ class _GroupRead:
     async def take(self, call: Call, chosen: Sequence[Key], waited: bool) -> Taken | None:
         wanted = set(chosen)
         streams = [stream for stream in self._streams if stream[1] in wanted]
-        for name, key, _ in streams:
+        for at, (name, key, _) in enumerate(streams):
+            await pause_among_keys(call, at)
             if await access.read(call, key, lambda stream: stream.group(self.group)) is None:
                 return Taken(no_key_or_group(name, self.group, " in XREADGROUP with GROUP option"))
         found, deliveries = [], []
-        for name, key, after in streams:
+        for at, (name, key, after) in enumerate(streams):
+            await pause_among_keys(call, at)
             if after is not None:
                 own = await access.update(call, key, partial(self._redeliver, after))
-                found.append((name, entries_reply(own, call.resp3)))
+                found.append((name, await slices.stepped(call, entries_reply(own, call.resp3))))
             elif delivery := await access.update(call, key, self._deliver):
-                found.append((name, entries_reply(delivery.entries, call.resp3)))
+                found.append((name, await slices.stepped(call, entries_reply(delivery.entries, call.resp3))))
                 deliveries.append((key, delivery))
         return Taken(_reply(found, call.resp3), partial(self._put_back, deliveries)) if found else None
 
-    def _redeliver(self, after: Id, stream: Stream) -> list[tuple[Id, list[bytes] | None]]:
+    def _redeliver(self, after: Id, stream: Stream) -> Divided[list[tuple[Id, list[bytes] | None]]]:
         return groups.redeliver(stream, self.group, self._consumer, after, self._count)
 
-    def _deliver(self, stream: Stream) -> groups.Delivery | None:
+    def _deliver(self, stream: Stream) -> Divided[groups.Delivery | None]:
         return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
 
     async def _put_back(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:

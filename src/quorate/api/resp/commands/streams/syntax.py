@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.core.errors import CallerError
-from quorate.data.types.streams.access import ENTRIES_PER_TURN
-from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, Stream, id_text, parse_id
+from quorate.core.steps import Divided
+from quorate.data.types.streams.access import ENTRIES_PER_TURN, Function
+from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, each, id_text, parse_id
 
 GROUP: Final = "stream"
 SYNTAX: Final = "syntax error"
@@ -72,8 +73,8 @@ def entry_reply(entry_id: Id, fields: list[bytes] | None, resp3: bool) -> bytes:
     return replies.array([id_reply(entry_id), replies.null_array(resp3) if fields is None else replies.bulks(fields)])
 
 
-def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool) -> bytes:
-    return replies.array([entry_reply(entry_id, fields, resp3) for entry_id, fields in entries])
+def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool) -> Divided[bytes]:
+    return replies.array((yield from each(entries, lambda entry: entry_reply(*entry, resp3))))
 
 
 async def long_entries_reply(call: Call, entries: list[Entry]) -> bytes:
@@ -93,7 +94,7 @@ def no_group(name: bytes, group: bytes) -> bytes:
     )
 
 
-def in_group(arguments: list[bytes], reply: Callable[[Stream], bytes]) -> Callable[[Stream], bytes]:
+def in_group(arguments: list[bytes], reply: Function[bytes]) -> Function[bytes]:
     """`reply`, if the group exists. The arguments begin with the command, the key and the group."""
     name, group = arguments[1:3]
     return lambda stream: no_key_or_group(name, group) if stream.group(group) is None else reply(stream)
