@@ -20,6 +20,7 @@ from tests.sampling import sampled
 MIXED = SimOptions(workload="mixed")
 
 CAUGHT_BY = {
+    "logged-pages-are-not-stored": 120_000,
     "a-merge-ignores-trees-of-marks": 1,
     "a-reset-counts-increments-again": 8,
     "a-write-after-the-expiry-deletes-the-old-value": 1,
@@ -119,5 +120,5 @@ def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
 def test_a_planted_bug_is_found(name: str) -> None:
     mutant = named(name)
     found = hunt(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
-    assert found.check == "model", mutant.bug
+    assert found.check in mutant.checks, mutant.bug
     assert run(found.seed, mutant.options).violations == [], "the seed passes without the bug"
