@@ -73,6 +73,10 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         """The stored bucket that clients reach under `name`."""
         return stored_bucket(name, self.buckets.get(name, self.shared).live)
 
+    def read_as(self, bucket: bytes) -> bytes:
+        """The stored bucket that a read reaches, given a name or a stored bucket. A staged one stays as it is."""
+        return self.live(bucket_name(bucket)) if self.is_retired(bucket) else bucket
+
     def is_live(self, stored: bytes) -> bool:
         return self.entry(bucket_name(stored)).live == bucket_generation_of(stored)
 

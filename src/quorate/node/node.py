@@ -274,16 +274,14 @@ class Node:
     # --- Store ---
 
     def transactions(self) -> Committer | None:
-        return self._committer if self.view.metadata.level > 1 else None
+        return self._committer if self.view.level > 1 else None
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
         return begin_move(self.coordinator, source, target)
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
-        table = self.view.bucket_generations
-        stored = table.live(bucket_name(bucket)) if table.is_retired(bucket) else bucket  # As for a get.
-        return self.storage.pages.of(storage_key(partition, stored, key))
+        return self.storage.pages.of(storage_key(partition, self.view.bucket_generations.read_as(bucket), key))
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         self.page_transfer.read(missing, reply)

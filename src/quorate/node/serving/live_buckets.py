@@ -62,10 +62,8 @@ class LiveBuckets:
         self._view = coordinator.view
 
     def of_get(self, request: GetRequest) -> GetRequest:
-        table = self._view.bucket_generations
-        if not table.is_retired(request.bucket):
-            return request
-        return replace(request, bucket=table.live(bucket_name(request.bucket)))
+        stored = self._view.bucket_generations.read_as(request.bucket)
+        return request if stored is request.bucket else replace(request, bucket=stored)
 
     def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
         """The put to coordinate, and its callback. None: it is refused, and has its reply."""

@@ -19,7 +19,7 @@ from typing import Final
 
 from quorate.core.buckets import majority
 from quorate.core.errors import StorageError
-from quorate.core.keyspace import bucket_name, storage_key
+from quorate.core.keyspace import storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.core.messages import FLAG_MAJORITY, FarWrite, Read, ReadReply, Status
 from quorate.core.pages.layout import may_be_paged
@@ -50,8 +50,7 @@ def begin_move(coordinator: Coordinator, source: _Name, target: _Name) -> MovedC
 
 def _stored(coordinator: Coordinator, name: _Name) -> bytes:
     view, (bucket, key) = coordinator.view, name
-    table = view.bucket_generations
-    live = table.live(bucket_name(bucket)) if table.is_retired(bucket) else bucket
+    live = view.bucket_generations.read_as(bucket)
     return storage_key(coordinator.place(view.bucket(live), live, key)[0], live, key)
 
 
