@@ -211,7 +211,7 @@ def latest_time(cells: Cells) -> int:
 def lifetime_cells(cells: Cells) -> Cells:
     """The cells `LATEST` and `EXPIRY`."""
     for at in range(len(cells)):
-        if name := cells[at].name:
+        if (name := cells[at].name) and name != EXPIRY:
             return cells[:at] if name > EXPIRY else cells[:at] + cells_of(cells, EXPIRY)
     return cells
 

@@ -109,11 +109,10 @@ def generation_of(record: Record, now_ms: int) -> Generation:
 def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -> Generation:
     """The generation that strings and the cells `LATEST` and `EXPIRY` (`heads`) claim, with what lives of `values`."""
     found = Generation(siblings, values)
-    if len(heads) == 1 and not siblings:  # The usual collection: one claim, so there is nothing to decide.
-        only = heads[0].value
-        if isinstance(only, Lifetime) and not only.keeps_expired and not 0 < only.expiry_ms <= now_ms:
-            found.since, found.expiry_ms, found.own = only.since, only.expiry_ms, only.own or heads[0].name == EXPIRY
-            return found
+    only = None if siblings else _undisputed(heads)
+    if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
+        found.since, found.expiry_ms, found.own = only.since, expiry_ms, only.own or heads[0].name == EXPIRY
+        return found
     claims = [_claim_of(cell, heads) for cell in heads]
     for one in siblings:
         own = own_expiry_ms(one.kind, one.expiry_ms) >= 0
@@ -142,6 +141,19 @@ def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -
         found.expired = tuple([cell for cell in values if cell.time < since])
         found.cells = without_expired(values, since)
     return found
+
+
+def _undisputed(heads: Cells) -> Lifetime | None:
+    """The claim of a usual collection: the only one, or that of a command on the same generation."""
+    last = heads[-1].value if heads else None
+    if not isinstance(last, Lifetime) or last.keeps_expired:
+        return None
+    if len(heads) == 1:
+        return last
+    first = heads[0].value
+    if len(heads) > 2 or heads[0].name == EXPIRY or heads[1].name != EXPIRY or not isinstance(first, Lifetime):
+        return None
+    return last if last.own and first.since == last.since and not first.keeps_expired else None
 
 
 def _claim_of(cell: Cell, heads: Cells) -> _Claim:
