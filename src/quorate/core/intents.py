@@ -76,7 +76,7 @@ class Blocked(NamedTuple):
 def apply(value: RegisterValue, request: Request) -> Result | Blocked:
     """`value.apply`, for a step or for a register with `pending` transactions."""
     intent = (value.pending or _NOTHING).intent
-    if isinstance(request, GetRequest):
+    if not isinstance(request, PutRequest):
         return value.apply(request) if intent is None else _get_under(intent, value, request)
     step = request.step
     if step is not None and step.action not in (RESERVE, WRITE):
@@ -158,7 +158,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     else:
         # The time comes first: the key must not expire between the read and the trial.
         intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
-        value.apply(GetRequest(request.bucket, request.key))
+        value.delete_if_expired()
         if request.context is not None and request.context.clock != context_of(value.record).clock:
             return REFUSED
     outcomes: Outcomes = ()

@@ -167,13 +167,17 @@ class RegisterValue:
             self._receipts.note(delivery, request, result)
         return result
 
-    def _apply(self, request: Request) -> Result:
-        if self.record is not None and has_expired(self.record, self._clock.wall_ms()) and _is_a_clients(request):
+    def delete_if_expired(self) -> None:
+        if self.record is not None and has_expired(self.record, self._clock.wall_ms()):
             self._write(b"", "", TOMBSTONE, 0)
+
+    def _apply(self, request: Request) -> Result:
+        if _is_a_clients(request):
+            self.delete_if_expired()
         try:
-            if isinstance(request, GetRequest):
-                return self._read()
-            return self._repeated(request) or self._put(request)
+            if isinstance(request, PutRequest):
+                return self._repeated(request) or self._put(request)
+            return self._read()
         except WrongType as error:
             return Failure("wrong type", str(error))
         except CallerError as error:
@@ -235,7 +239,7 @@ class RegisterValue:
             seen = request.context
             if seen is None or (seen.key_hash and seen.key_hash != self._name):
                 raise CallerError(FOREIGN_CONTEXT)
-            return seen.clock == context_of(self.record).clock
+            return seen.clock == ({} if self.record is None else self.record.clock)
         return self._read().found == (request.condition == IF_PRESENT)
 
     def _change(self, changes: tuple[Change, ...]) -> PutResult:
@@ -280,7 +284,7 @@ class RegisterValue:
 
 def _is_a_clients(request: Request) -> bool:
     """Any replica may end an interrupted write (`node.registers.settling`). Its clock must not decide an expiry."""
-    return isinstance(request, GetRequest) or not request.repeated or bool(request.operation)
+    return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 
 
 def _outdated(context: Context) -> Context:

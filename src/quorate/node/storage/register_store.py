@@ -11,7 +11,7 @@ know of it, and may replace it.
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -24,7 +24,6 @@ from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Record, VersionVector
 from quorate.core.record_types import NO_BALLOT, Ballot, Pending, Register
 from quorate.core.registers import (
-    ballot_of,
     decode_register,
     is_later,
     may_have_pending,
@@ -40,17 +39,17 @@ from quorate.node.storage.traced_buckets import TracedBuckets
 from quorate.node.view import ClusterView
 
 
-class Held(NamedTuple):
+class Held:
     """What this node holds of a key."""
 
-    register: Register | None
-    marker: int
-    digest: int
-    body: bytes
+    __slots__ = ("ballot", "body", "digest", "marker", "register")
 
-    @property
-    def ballot(self) -> Ballot:
-        return ballot_of(self.register)
+    def __init__(self, register: Register | None, marker: int, digest: int, body: bytes) -> None:
+        self.register = register
+        self.marker = marker
+        self.digest = digest
+        self.body = body
+        self.ballot = NO_BALLOT if register is None else register.ballot
 
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
