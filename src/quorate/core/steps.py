@@ -30,6 +30,10 @@ class Wait(Generic[T]):
     def __init__(self, start: Callable[[Callable[[T], None]], None]) -> None:
         self.start = start
 
+    def __class_getitem__(cls, item: object) -> type:
+        """`Wait[T](…)` would otherwise take ten times as long as `Wait(…)`."""
+        return cls
+
     def __await__(self) -> Generator[Wait[T], T, T]:
         return (yield self)
 

@@ -220,7 +220,9 @@ def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes])
 
 def _parts(connection: RespConnection, uses: dict[int, _Use], watching: bool) -> Divided[list[_Part]]:
     is_whole = watching or connection.store.transactions() is not None
-    whole, part_of, blocking = _Part(), dict[Key, _Part](), set[int]()
+    whole = _Part()
+    part_of: dict[Key, _Part] = {}
+    blocking: set[int] = set()
     for count, (place, use) in enumerate(uses.items()):
         if _ends_turn(count):
             yield

@@ -15,8 +15,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.core.buckets import BucketProperties
 from quorate.core.limits import PIPELINE_PATIENCE_MS
 from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, Store
+from quorate.core.transactions import Transactions
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -34,6 +36,18 @@ class RetryingStore:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
+
+    # Every transaction uses these, and `__getattr__` is called only after a slow failed look-up.
+
+    @property
+    def serves(self) -> bool:
+        return self._store.serves
+
+    def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
+        return self._store.bucket_properties(bucket, after)
+
+    def transactions(self) -> Transactions | None:
+        return self._store.transactions()
 
     def get(self, request: GetRequest, reply: Callable[[Any], None]) -> None:
         if self._connection.pipelined:

@@ -116,7 +116,7 @@ class _PlainPop(Generic[R]):
         self._reply = reply
         self._has_replied = False
         self._began_ms = call.database.clock.monotonic_ms()
-        self._pop = Pop[R](call, keys, lambda: self._reply_once(IN_DOUBT))
+        self._pop: Pop[R] = Pop(call, keys, lambda: self._reply_once(IN_DOUBT))
 
     def start(self, take: Callable[[Call], Operation[R | None]]) -> None:
         async def unless_left(inside: Call) -> R | None:
@@ -206,7 +206,7 @@ async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operati
         return await _take_always_writable(call, keys, take)
     if not can_put_back(call, keys):
         return await _take_for_good(call, take)
-    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop[R](call, keys, resume).start(take))
+    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take))
     if isinstance(result, Failure):
         raise Failed(result)
     call.has_written = call.has_written or result is not None

@@ -132,17 +132,20 @@ def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
 
     def start(resume: Callable[[list[T]], None]) -> None:
         started = list(waits)
-        values: dict[int, T] = {}
+        left = len(started)
+        values: list[Any] = [None] * left
         if not started:
             resume([])
             return
 
         def one(place: int, value: T) -> None:
+            nonlocal left
             values[place] = value
-            if len(values) == len(started):
-                resume([values[place] for place in range(len(started))])
+            left -= 1
+            if not left:
+                resume(values)
 
         for place, wait in enumerate(started):
-            wait.start(lambda value, place=place: one(place, value))  # type: ignore[misc]
+            wait.start(partial(one, place))
 
     return Wait(start)

@@ -70,7 +70,7 @@ class Committer:
             reads = {self._live(key): seen for key, seen in request.reads.items()}
             request = request._replace(writes=writes, reads=reads)
         commit = _Commit(self._coordinator, request, self._distance_ms())
-        run(self._backup_pause.outside(lambda: self._run(commit, reply)), _ignore)
+        run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
 
     def level(self) -> int:
         return self._coordinator.view.level
@@ -148,7 +148,7 @@ class Committer:
         is_long = commit.changes_max > limits.CHANGES_PER_TURN_MAX
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
-            coordinator.ports.scheduler.call_soon(lambda: reply(result))
+            coordinator.ports.scheduler.call_soon(partial(reply, result))
         timeout_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
         # Intents that write nothing are discarded, which takes no sync.
         action = APPLY if done and commit.written else DISCARD
@@ -188,28 +188,38 @@ class _Commit:
         """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""
         request = self._request
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
-        guard = replace(step, action=GUARD, keys=(self.intent.primary,))  # 0.4.0 syncs it only if it names a key.
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
-        puts += [
-            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in request.reads.items()
-        ]
-        if any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
+        if reads := request.reads:
+            guard = replace(step, action=GUARD, keys=(self.intent.primary,))  # 0.4.0 syncs it only if it names a key.
+            puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
+        if len(puts) > 1 and any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
             puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
             insists = at > 0 or (request.ticket > 0 and len(puts) > len(chunk))
             answers = await send_some(self._coordinator, chunk, insists)
-            for put, answer in zip(chunk, answers, strict=True):
-                if isinstance(answer, Failure) or answer.done:
-                    self.prepared.append(_name(put))
-                if isinstance(answer, PutResult):
-                    self._outcomes.append(answer.outcomes)
-            for answer in answers:
-                if isinstance(answer, Failure) and answer.kind != "unknown":
-                    return _AGAIN if is_refusal(answer) else answer
-            if not all(map(_is_done, answers)):
-                return _refused([put for put, answer in zip(chunk, answers, strict=True) if not _is_done(answer)])
+            if (result := self._note_answers(chunk, answers)) is not None:
+                return result
         return None
+
+    def _note_answers(self, puts: list[PutRequest], answers: list[Answer]) -> CommitResult | Failure | None:
+        """As `prepare`, for these puts."""
+        refused: list[PutRequest] = []
+        failure = None
+        for put, answer in zip(puts, answers, strict=True):
+            if isinstance(answer, PutResult):
+                self._outcomes.append(answer.outcomes)
+                if answer.done:
+                    self.prepared.append(_name(put))
+                    continue
+            else:
+                self.prepared.append(_name(put))
+                if failure is None and answer.kind != "unknown":
+                    failure = answer
+            refused.append(put)
+        if failure is not None:
+            return _AGAIN if is_refusal(failure) else failure
+        return _refused(refused) if refused else None
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Write the primary. If that gets no answer, find out whether it was written."""
@@ -244,10 +254,6 @@ def _stopwatch(coordinator: Coordinator) -> Callable[[], float]:
     clock = coordinator.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
-
-
-def _is_done(answer: Answer) -> bool:
-    return isinstance(answer, PutResult) and answer.done
 
 
 def _refused(puts: list[PutRequest]) -> CommitResult:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from quorate.core.limits import FAN_OUT_REQUESTS_MAX
@@ -19,12 +20,15 @@ _REPEAT_AFTER_MS: Final = 20
 
 
 def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
-    return Wait(lambda resume: coordinator.put(request, resume))
+    return Wait(partial(coordinator.put, request))
 
 
 async def send_some(coordinator: Coordinator, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
     """`insists`: repeat those that a busy node has refused. To begin a large transaction again would cost more."""
-    answers = await together(send(coordinator, request) for request in requests)
+    if len(requests) == 1:
+        answers = [await send(coordinator, requests[0])]
+    else:
+        answers = await together([send(coordinator, request) for request in requests])
     for _ in range(_REPEATS_MAX if insists else 0):
         shed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and one.kind == "overloaded"]
         if not shed:
@@ -42,7 +46,7 @@ async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: S
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
         chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in keys[at : at + FAN_OUT_REQUESTS_MAX]]
         answers = await send_some(coordinator, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
-        all_done = all_done and not any(isinstance(answer, Failure) for answer in answers)
+        all_done = all_done and Failure not in map(type, answers)
     return all_done
 
 
