@@ -167,7 +167,11 @@ class Session:
     async def get(self, key: Key, r: int = 0) -> GetResult:
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self.left_ms())
-        answer: GetResult | Failure = await steps.Wait(partial(self.store.get, request))
+        answer: GetResult | Failure
+        if self.workspace is not None:  # A wait would pass through every coroutine of the transaction, twice.
+            answer = self.workspace.apply(request)
+        else:
+            answer = await steps.Wait(partial(self.store.get, request))
         return _checked(answer)
 
     async def get_before_write(self, key: Key) -> GetResult:
@@ -195,7 +199,11 @@ class Session:
             request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
         size = _size_of_request(request)
         self.hold(size)
-        answer: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
+        answer: PutResult | Failure
+        if self.workspace is not None:
+            answer = self.workspace.apply(request)
+        else:
+            answer = await steps.Wait(partial(self.store.put, request))
         if type(answer) is Failure:
             answer = await self._when_selected(self.store.put, request, answer)
         self.hold(-size)
@@ -265,8 +273,12 @@ def _never() -> bool:
 
 def size_of(found: GetResult) -> int:
     """The approximate memory of what was read."""
-    size = sum([len(sibling.value) for sibling in found.siblings])
-    cells = () if found.collection is None else found.collection.cells
+    size = 0
+    for sibling in found.siblings:
+        size += len(sibling.value)
+    if found.collection is None:
+        return size
+    cells = found.collection.cells
     size += _CELL_BYTES * len(cells)
     return size + sum([len(cell.name) + (len(cell.value) if isinstance(cell.value, bytes) else 0) for cell in cells])
 

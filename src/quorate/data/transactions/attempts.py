@@ -95,15 +95,27 @@ class Attempts:
         delay_ms = self._database.random() * max(0, self.lost_races - 2) if self._ticket else 0
         await self._session.pause(delay_ms)
 
+    def only_guesses(self, among: int) -> bool:
+        """True if `read` would reserve no key, and begin with a `guess`, which needs no wait."""
+        return self._may_guess and not self._ticket and self._is_thrifty(among)
+
+    def guess(self, key: Key) -> GetResult | None:
+        found = None if self.transactions is None else self.transactions.guess(key)
+        self.has_guessed = self.has_guessed or found is not None
+        return found
+
+    def _is_thrifty(self, among: int) -> bool:
+        return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX
+
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
         """`among`: how many keys this attempt reads. A small transaction at first reserves only contended keys."""
         transactions, found = self.transactions, None
-        is_thrifty = among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX
+        is_thrifty = self._is_thrifty(among)
         guesses = self._may_guess and is_thrifty
         if transactions is not None and self._ticket and (is_contended or not is_thrifty):
             found = await self._reserve(key, among, guesses)
-        elif transactions is not None and guesses:
-            found = transactions.guess(key)
+        elif guesses:
+            found = self.guess(key)
         self.has_guessed = self.has_guessed or (guesses and found is not None)
         return found or await self._session.get(key)
 

@@ -7,11 +7,15 @@ lifetime exactly as if the commands had run alone.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
 
 from quorate.core.cells import COUNTER, EXPIRY, assigned_again
 from quorate.core.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError
+from quorate.core.generations import lives
 from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.core.pages.layout import CELL_BYTES, size_of
 from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
@@ -26,7 +30,7 @@ from quorate.data.transactions.cell_list import CellList
 _READ_PER_STEP: Final = 2_048
 
 
-class Draft(NamedTuple):
+class Draft(msgspec.Struct, frozen=True):
     """Immutable, so a savepoint only has to keep the previous one."""
 
     record: Record | None
@@ -50,7 +54,7 @@ class Draft(NamedTuple):
 
 def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
     """The draft after `request` has changed the key to `record`."""
-    if not got(record, 0, now_ms).found:
+    if record is None or not lives(record, now_ms):
         return Draft(record, written=True, replaced=True)
     if not request.changes:
         expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
@@ -61,12 +65,12 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
             draft = Draft(record, replaced=True)
         elif change.name == EXPIRY:
             assert isinstance(change.value, int), "an expiry is a time"
-            draft = draft._replace(expiry_ms=change.value)
+            draft = replace(draft, expiry_ms=change.value)
         else:
             edits.append(change)
     changes = draft.changes or []
     changes[draft.changed :] = edits  # What follows was undone.
-    return draft._replace(record=record, written=True, changes=changes, changed=len(changes))
+    return replace(draft, record=record, written=True, changes=changes, changed=len(changes))
 
 
 def put_of(
@@ -142,13 +146,16 @@ def _are_plain(changes: list[Change]) -> Divided[bool]:
 def _edits(changes: list[Change], expiry_ms: int, before: Members, after: Members) -> Divided[list[Change] | None]:
     """What the recorded `changes`, the latest first, come to. None: they do not fit into one put, so the value is
     written whole."""
-    additions, names = list[Change](), set[bytes]()
+    additions: list[Change] = []
+    names: set[bytes] = set()
     for begin in range(0, len(changes), _READ_PER_STEP):
         if begin:
             yield
-        some = changes[begin : begin + _READ_PER_STEP]
-        additions += [change for change in some if change.name == COUNTER]
-        names.update([change.name for change in some if change.name != COUNTER])
+        for change in changes[begin : begin + _READ_PER_STEP]:
+            if change.name == COUNTER:
+                additions.append(change)
+            else:
+                names.add(change.name)
     additions.reverse()
     if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_TURN_MAX:
         return None
@@ -157,7 +164,8 @@ def _edits(changes: list[Change], expiry_ms: int, before: Members, after: Member
         return None if additions and expiry_ms != BUCKET else additions
     if len(names) > _READ_PER_STEP:
         yield
-    ordered, edits, any_exists, size_bytes = sorted(names), list[Change](), False, 0
+    edits: list[Change] = []
+    ordered, any_exists, size_bytes = sorted(names), False, 0
     for begin in range(0, len(ordered), CHANGES_PER_TURN_MAX):
         if begin:
             yield

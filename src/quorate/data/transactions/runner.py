@@ -174,8 +174,9 @@ class _Batch:
 
     async def _attempt_until_committed(self) -> list[Any]:
         """The outcome of each transaction."""
-        attempts, reads = self._attempts, dict[Key, GetResult]()
-        if any(map(self._is_contended, self._keys)):
+        attempts = self._attempts
+        reads: dict[Key, GetResult] = {}
+        if self._database.contended and any(map(self._is_contended, self._keys)):
             attempts.take_ticket()
         key_count, free_runs = len(self._keys), _FREE_RUNS_MAX
         while True:
@@ -256,13 +257,8 @@ class _Batch:
 
         async def read(key: Key) -> GetResult:
             if key in unreserved:
-                found = await self._get_patiently(key)
-            else:
-                found = await self._attempts.read(key, len(self._keys), self._is_contended(key))
-            self._hold(size_of(found))
-            if self._held_bytes > limits.COMMAND_BYTES_MAX:
-                raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
-            return found
+                return self._counted(await self._get_patiently(key))
+            return self._counted(await self._attempts.read(key, len(self._keys), self._is_contended(key)))
 
         if not reads:
             if self._is_large() and await self._attempts.wait_for_turn(self._locked, len(self._keys)):
@@ -271,8 +267,17 @@ class _Batch:
             self._hold(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
-        keys = [key for key in self._keys if key not in reads]
-        reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
+        for key in self._keys if self._attempts.only_guesses(len(self._keys)) else ():
+            if key not in reads and (found := self._attempts.guess(key)) is not None:
+                reads[key] = self._counted(found)
+        if keys := [key for key in self._keys if key not in reads]:
+            reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
+
+    def _counted(self, found: GetResult) -> GetResult:
+        self._hold(size_of(found))
+        if self._held_bytes > limits.COMMAND_BYTES_MAX:
+            raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
+        return found
 
     async def _get_patiently(self, key: Key) -> GetResult:
         """Repeat a get that a busy node has refused. To begin a large script again would cost more."""
@@ -320,7 +325,8 @@ class _Batch:
 
     async def _run_bodies(self, workspace: Workspace) -> list[Any]:
         """If the bodies would block the node for too long, the last ones move to a new batch."""
-        clock, outcomes = self._database.clock, list[Any]()
+        clock = self._database.clock
+        outcomes: list[Any] = []
         ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
         for transaction in self._transactions:
             if outcomes and clock.monotonic_ms() > ends_ms:
@@ -405,7 +411,7 @@ class _Batch:
         steps.run(doubt.resolve(is_wanted), end)
 
     def _reply(self, transaction: _Transaction, outcome: Any) -> None:
-        failed = isinstance(outcome, Failure | WatchedKeyChanged)
+        failed = type(outcome) in (Failure, WatchedKeyChanged)
         self._database.store.count("transaction_aborts" if failed else "transaction_commits")
         transaction.reply(outcome)
 

@@ -7,7 +7,7 @@ transaction as outside. Its clock stands still. `versions` and `writes` are all 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.cells import EXPIRY, value_cells
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.core.errors import StorageError
+from quorate.core.generations import lives
 from quorate.core.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
 from quorate.core.pages.layout import is_paged, joined, roots_of
 from quorate.core.pages.long_edits import built_in_steps
@@ -42,7 +43,6 @@ from quorate.core.store import (
     LifetimeResult,
     PutRequest,
     PutResult,
-    got,
     record_of,
 )
 from quorate.core.transactions import RULES_LEVEL
@@ -72,6 +72,33 @@ class Fetched:
         self.pages: dict[Key, PageSet] = {}
         self.draws: list[float] = []
         """The next run has to choose the same random members, or it would lack other pages."""
+
+
+class _Savepoint:
+    """Every command has one, and `contextmanager` would take longer than many of them."""
+
+    __slots__ = ("_before", "_drafts", "_effects", "_effects_before", "_open")
+
+    def __init__(
+        self, drafts: dict[Key, Draft], open_: list[dict[Key, Draft]], effects: list[Callable[[], object]]
+    ) -> None:
+        self._drafts = drafts
+        self._open = open_
+        self._effects = effects
+        self._effects_before = len(effects)
+        self._before: dict[Key, Draft] = {}
+
+    def __enter__(self) -> None:
+        self._open.append(self._before)
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._open.pop()
+        if isinstance(error, Exception):
+            del self._effects[self._effects_before :]
+            self._drafts.update(self._before)
+            for draft in self._before.values():
+                if draft.cell_list is not None:
+                    draft.cell_list.rewind(draft.edits)
 
 
 class Workspace:
@@ -171,12 +198,12 @@ class Workspace:
             values = value_cells(record.cells)
             top = yield from built_in_steps(self.pages(*key), values, PAGE_FANOUT)
             paged = Record(record.clock, record.siblings, joined(record.cells[: -len(values)], [top]))
-            self._drafts[key] = draft._replace(record=paged, cell_list=None, edits=0)
+            self._drafts[key] = replace(draft, record=paged, cell_list=None, edits=0)
 
     def _rehearsing(self, request: PutRequest) -> Iterator[object]:
         """The steps that work out a long write, which must be the next put (`core.pages.long_writes`)."""
         key = (request.bucket, request.key)
-        if self._store.transactions() is None or isinstance(self._apply(GetRequest(*key)), Failure):
+        if self._store.transactions() is None or isinstance(self.apply(GetRequest(*key)), Failure):
             return
         record, pages = self._drafts[key].whole(), self.pages(*key)
         rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, RULES_LEVEL, linear=True)
@@ -210,41 +237,27 @@ class Workspace:
             self.missing_listings[name] = lister
         return self._listings.get(name)
 
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
-        """Undo the writes of the block if it raises."""
-        before: dict[Key, Draft] = {}
-        self._savepoints.append(before)
-        effects = len(self.after_commit)
-        try:
-            yield
-        except Exception:
-            del self.after_commit[effects:]
-            self._drafts.update(before)
-            for draft in before.values():
-                if draft.cell_list is not None:
-                    draft.cell_list.rewind(draft.edits)
-            raise
-        finally:
-            self._savepoints.pop()
+    def savepoint(self) -> _Savepoint:
+        """Undo the writes of a `with` block if it raises."""
+        return _Savepoint(self._drafts, self._savepoints, self.after_commit)
 
     # As a `KeyStore`.
 
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
-        reply(self._apply(request))
+        reply(self.apply(request))
 
     def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
-        reply(self._apply(request))
+        reply(self.apply(request))
 
     def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None:
-        found = self._apply(GetRequest(request.bucket, request.key))
+        found = self.apply(GetRequest(request.bucket, request.key))
         if isinstance(found, Failure):
             reply(found)
         elif request.strings_only and found.collection is not None:
             reply(LifetimeResult([], found.collection))
         else:
             change = Change(ASSIGN, EXPIRY, request.expiry_ms, request.conditions)
-            result = self._apply(PutRequest(request.bucket, request.key, changes=(change,)))
+            result = self.apply(PutRequest(request.bucket, request.key, changes=(change,)))
             reply(
                 result if isinstance(result, Failure) else LifetimeResult(found.siblings, found.collection, result.done)
             )
@@ -288,17 +301,19 @@ class Workspace:
     def monotonic_ms(self) -> float:
         return 0.0
 
-    def _apply(self, request: GetRequest | PutRequest) -> Any:
+    def apply(self, request: GetRequest | PutRequest) -> Any:
+        """The reply of `get` or `put`."""
         key = (request.bucket, request.key)
-        if self.lacks([key]):
-            return Failure("caller", "the key was not read")
         draft = self._drafts.get(key)
         if draft is None:
+            if key not in self.reads:
+                self.missing_keys[key] = None
+                return Failure("caller", "the key was not read")
             record = record_of(self.reads[key])
             # The key may have expired since it was read.
-            draft = self._drafts[key] = Draft(record, replaced=not got(record, 0, self._now_ms).found)
+            draft = self._drafts[key] = Draft(record, replaced=record is None or not lives(record, self._now_ms))
         try:
-            return self._get(draft, request) if isinstance(request, GetRequest) else self._put(draft, request)
+            return self._put(draft, request) if isinstance(request, PutRequest) else self._get(draft, request)
         except PagesMissing as missing:
             self.missing_pages.append(missing)
             return _RUNS_AGAIN
@@ -329,7 +344,7 @@ class Workspace:
         value.pages.rehearsal = None
         if value.dot is None:
             if cells is not None and before.cell_list is None:  # The same value, so the list is not made again.
-                self._drafts[key] = before._replace(record=record, cell_list=cells, edits=0)
+                self._drafts[key] = replace(before, record=record, cell_list=cells, edits=0)
             return result
         for savepoint in self._savepoints:
             savepoint.setdefault(key, before)
@@ -338,7 +353,7 @@ class Workspace:
             self._string_sizes[key] = len(request.value)
         if cells is not None and names is not None and value.record is not None:
             cells.take_edits(value.record, names)
-        draft = before._replace(cell_list=cells, edits=0 if cells is None else cells.edits)
+        draft = replace(before, cell_list=cells, edits=0 if cells is None else cells.edits)
         self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
         if len(value.pages.made) > self._made_max:
             self._forget_replaced_pages(key)
@@ -354,7 +369,7 @@ class Workspace:
     def _value_of(
         self, request: GetRequest | PutRequest, record: Record | None, may_page: bool = False
     ) -> RegisterValue:
-        ttl_ms, pages = 1000 * self.bucket_properties(request.bucket).ttl, None
+        ttl_ms, pages = 1000 * self._store.bucket_properties(request.bucket).ttl, None
         if may_page and isinstance(request, PutRequest) and self._needs_pages(record, request):
             pages = self.pages(request.bucket, request.key)
         return RegisterValue(self._next_event, self, request.key, record, ttl_ms, RULES_LEVEL, pages, PAGE_FANOUT)

@@ -192,7 +192,7 @@ class _Commit:
         if reads := request.reads:
             guard = replace(step, action=GUARD, keys=(self.intent.primary,))  # 0.4.0 syncs it only if it names a key.
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
-        if len(puts) > 1 and any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
+        if any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
             puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
