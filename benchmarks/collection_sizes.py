@@ -1,11 +1,12 @@
 """What commands cost in a large collection and in a small one, and what they do to other keys.
 
-    python benchmarks/collection_sizes.py [--members 1000000] [--jobs 500000] [--seconds 1]
+    python benchmarks/collection_sizes.py [--members 1000000] [--jobs 500000] [--seconds 1] [--profile]
 
 Three nodes (rocksdb), one command at a time, each on a random member. Small and large take turns. It prints the median
 latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large collections
 change, then a push and a pop of a 1 KB job in an empty queue and in a long one, and the time from a push at one node
-until a worker that is blocked at another has the job.
+until a worker that is blocked at another has the job. `--profile` shows where the processor time of the queues goes,
+and needs `perf`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from pathlib import Path
 from time import perf_counter, sleep
 
 from local_nodes import Nodes, cpu_s, running, say
+from node_profile import profile
 from redis import Redis, ResponseError
 
 SMALL = 100
@@ -145,7 +147,7 @@ def other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
             say(f"GET of other keys beside changes at {busy_size:,}: p99 {times[len(times) * 99 // 100]:.1f} ms")
 
 
-def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float) -> None:
+def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float, profiles: bool) -> None:
     fill(jobs, partial(redis.llen, "none:long"), lambda new: redis.lpush("none:long", *[JOB] * len(new)))
     settle(nodes)
 
@@ -154,6 +156,10 @@ def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float) -> None:
         redis.rpop(key)
 
     compare(nodes, f"queue, 0 -> {jobs:,}", [partial(turn, "none:empty"), partial(turn, "none:long")], seconds)
+    addresses, pids = [nodes.address(number) for number in (1, 2, 3)], [nodes.pid(number) for number in (1, 2, 3)]
+    for name in ("empty", "long") if profiles else ():
+        step = partial(turn, f"none:{name}")
+        profile(f"push and pop, {name} queue", addresses, pids, lambda step=step: len(times_ms(step, seconds)))
     for number in (1, 2, 3):
         status = Path(f"/proc/{nodes.pid(number)}/status")
         peak = (
@@ -183,6 +189,7 @@ def main() -> None:
     parser.add_argument("--members", type=int, default=1_000_000)
     parser.add_argument("--jobs", type=int, default=500_000)
     parser.add_argument("--seconds", type=float, default=1.0, help="for each command and size")
+    parser.add_argument("--profile", action="store_true")
     options = parser.parse_args()
     sizes = (SMALL, options.members)
     with (
@@ -203,7 +210,7 @@ def main() -> None:
                 compare(nodes, f"{name}, {conflicts}", list(steps), options.seconds)
         other_keys(nodes, redis, options.members, 5 * options.seconds)
         wake_up(nodes, redis, 3 * options.seconds)
-        queue(nodes, redis, options.jobs, options.seconds)
+        queue(nodes, redis, options.jobs, options.seconds, options.profile)
 
 
 if __name__ == "__main__":
