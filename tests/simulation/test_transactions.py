@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Callable
 
@@ -44,7 +45,13 @@ def test_without_faults_every_request_has_a_known_outcome() -> None:
 
 def test_a_seed_repeats_exactly() -> None:
     options = SimOptions(workload="transactions", seconds=3)
-    assert run(7, options) == run(7, options)
+    results = []
+    for state in (1, 2):
+        random.seed(state)  # No run may draw from this generator.
+        before = random.getstate()
+        results.append(run(7, options))
+        assert random.getstate() == before
+    assert results[0] == results[1]
 
 
 def _ask(simulation: TransactionSimulation, number: int, dialogue: Dialogue[Answer]) -> Answer:

@@ -136,7 +136,7 @@ class Cluster:
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
         """What the processes that have ended had counted."""
-        self._streams = streams
+        self.streams = streams
         self.layout = layout or Layout()
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
@@ -202,14 +202,14 @@ class Cluster:
 
     def _make_machine(self, own: Member, founding: RingValue, newborn: bool) -> Machine:
         number = own.number
-        rng = self._streams.stream("machine", number)
+        rng = self.streams.stream("machine", number)
         clock = MachineClock(
             self.loop,
             rate=1.0 + rng.uniform(-200e-6, 200e-6),
             wall_offset_ms=rng.uniform(-self._skew_ms, self._skew_ms),
             monotonic_offset_ms=rng.uniform(0.0, 1e9),
         )
-        disk = Disk(self.loop, self._streams.stream("disk", number), self.observer.of_member(number))
+        disk = Disk(self.loop, self.streams.stream("disk", number), self.observer.of_member(number))
         machine = Machine(number, own, founding, newborn, disk, clock)
         disk.on_failed = lambda error: self.on_disk_failed(machine, error)
         return machine
@@ -237,7 +237,7 @@ class Cluster:
                     transport=transport,
                     clock=machine.clock,
                     scheduler=process,
-                    rng=self._streams.stream("node", number, machine.incarnations),
+                    rng=self.streams.stream("node", number, machine.incarnations),
                     options=self.options,
                 ),
                 founding=machine.founding,

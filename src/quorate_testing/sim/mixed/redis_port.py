@@ -109,7 +109,9 @@ class RedisPorts:
         machine = self._cluster.machines[number]
         assert machine.node is not None and machine.process is not None
         if number not in self._servers:
-            self._servers[number] = RespServer(machine.node, machine.clock, machine.process), []
+            server = RespServer(machine.node, machine.clock, machine.process)
+            server.database.random = self._cluster.streams.stream("commands", number, machine.incarnations).random
+            self._servers[number] = server, []
         server, connections = self._servers[number]
         connections[:] = [*(one for one in connections if one.open), Connection(self._cluster, number, server)]
         return connections[-1]
