@@ -310,8 +310,11 @@ class RespConnection:
         return self._transport is None or self._input_ended or peer_closed(self._transport)
 
     def has_timed_out(self, duration_ms: float) -> bool:
-        """True if the client has closed its side during a slow command: one of `duration_ms`, or an earlier one."""
-        if duration_ms >= _HALF_CLOSED_MS and self.hung_up():
+        """True if the client has closed its side during a slow command: one of `duration_ms`, or an earlier one.
+
+        After a stall, every command counts as slow, because it may have waited in the socket.
+        """
+        if (duration_ms >= _HALF_CLOSED_MS or self.server.has_stalled()) and self.hung_up():
             self._timed_out = True
         return self._timed_out
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from typing import Final
 
 from quorate.api.audit import Audit
 from quorate.api.logins import Logins
@@ -37,6 +38,9 @@ from quorate.core.measures import Measures
 from quorate.core.ports import Cancellable, Clock, Scheduler
 from quorate.core.store import Store
 from quorate.data.database import Database
+
+_STALL_MS: Final = 150.0
+"""A sweep that is later than this shows a stall of the node."""
 
 
 class RespListener:
@@ -94,7 +98,7 @@ class RespListener:
         self.measures: Measures | None = None
         self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[RespConnection] = []
-        self._closed = False
+        self._closed = self._sweep_was_late = False
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
 
     def connect(self) -> RespConnection:
@@ -224,6 +228,13 @@ class RespListener:
         if len(due) == 1:
             self.scheduler.call_soon(self._flush)
 
+    def has_stalled(self) -> bool:
+        """True from a stall until the next punctual sweep. Commands may then be much older than they look."""
+        return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
+
+    def _sweep_is_late(self, now_ms: float) -> bool:
+        return now_ms - self.now_ms > self.timeouts.sweep_ms + _STALL_MS
+
     def _flush(self) -> None:
         due, self._flush_due = self._flush_due, []
         for connection in due:
@@ -233,6 +244,7 @@ class RespListener:
         now_ms = self.clock.monotonic_ms()
         commands = sum([usage.calls for usage in self.command_log.usages.values()])
         self.commands_per_s = int(1000 * (commands - self._commands_before) / max(1.0, now_ms - self.now_ms))
+        self._sweep_was_late = self._sweep_is_late(now_ms)
         self.now_ms = now_ms
         self._commands_before = commands
         for connection in list(self.connections.values()):
