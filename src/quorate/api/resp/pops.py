@@ -14,7 +14,8 @@ A transaction or script also waits for its outcome, but is never undone: other c
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -162,15 +163,23 @@ async def _take_always_writable(
     call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]
 ) -> R | None:
     """The pop may take so long that its client gives up."""
-    server, began_ms = call.connection.server, call.database.clock.monotonic_ms()
-    server.pops_in_flight += 1
-    try:
+    began_ms = call.database.clock.monotonic_ms()
+    with _in_flight(call):
         taken = await take(call)
         if taken is None or not _has_left(call, began_ms):
             return taken
-        if failure := await taken.put_back(Session(server.database)):
+        if failure := await taken.put_back(Session(call.connection.server.database)):
             _report_loss(call, keys, failure)
         raise Failed(IN_DOUBT)
+
+
+@contextmanager
+def _in_flight(call: Call) -> Iterator[None]:
+    """A node that stops waits for these commands."""
+    server = call.connection.server
+    server.pops_in_flight += 1
+    try:
+        yield
     finally:
         server.pops_in_flight -= 1
 
@@ -235,7 +244,10 @@ async def take_value(call: Call, key: Key) -> bytes | None:
         return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
 
     await _until_next(call)
-    return await (until_known(call, [key], take) if can_put_back(call, [key]) else take(call))
+    if can_put_back(call, [key]):
+        return await until_known(call, [key], take)
+    with _in_flight(call):
+        return await take(call)
 
 
 async def until_known(
@@ -254,8 +266,5 @@ async def until_known(
 
     call.resolve_ms, call.on_pop, call.mark_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
     call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
-    server.pops_in_flight += 1
-    try:
+    with _in_flight(call):
         return await atomically(call, keys, body, watched)
-    finally:
-        server.pops_in_flight -= 1
