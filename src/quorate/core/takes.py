@@ -24,12 +24,14 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from quorate.core import seen
+from quorate.core.causality.version_vectors import covers, descends
 from quorate.core.cells import COUNTER
 from quorate.core.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
 from quorate.core.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.core.numbers import amount_of, number_of, text_of, total
 from quorate.core.ranges import Amount, Body, Count, Hash
-from quorate.core.record_types import CellName, Context, Mark
+from quorate.core.record_types import CellName, Context, Mark, VersionVector
 from quorate.core.store import Taker
 
 RECEIPTS_LEVEL: Final = 5
@@ -86,6 +88,13 @@ def removal_of(take: Take) -> tuple[Change, ...]:
         marks = [Mark(name, one.source, one.run[0], one.end, one.run[1], _amount(one)) for one in spans if one.run]
         changes.append(Change(REMOVE_SEEN, name, msgspec.msgpack.encode(Context(clock, marks=tuple(marks)))))
     return tuple(changes)
+
+
+def is_known(take: Take, clock: VersionVector) -> bool:
+    """True if a record with this clock has seen all that `take` names. A removal leaves no trace of anything else."""
+    if take.string:
+        return descends(clock, seen.decode(take.string).clock)
+    return all(covers(clock, one.source, one.end) for one in take.spans)
 
 
 def rivals_of(taker: Taker, receipts: Iterable[Receipt]) -> list[Receipt]:

@@ -41,6 +41,7 @@ from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutResult, written_context
+from quorate.core.takes import RECEIPTS_LEVEL
 from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetOperation
@@ -62,6 +63,7 @@ _EARLY_LEVEL: Final = 4
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
+_NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
@@ -170,7 +172,7 @@ class CellOperation:
             self._on_error(error)
             return
         if self._handover is not None and self._handover.notices.are_due:
-            self._handover.notices.send(-(-self._left_ms() // 2), self._on_notices)
+            self._notify(bucket, placement, plan, found, strict)
             return
         if record is None:
             if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
@@ -184,6 +186,18 @@ class CellOperation:
                 self._answer(PutResult(written_context(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _notify(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
+        """A majority stores the data first. If this node fails, a taker can remove only what the others have seen."""
+        record, marker, digest = found
+        if record is None or self._lasting == digest or self._coordinator.view.level < RECEIPTS_LEVEL:
+            self._send_notices()
+        else:
+            self._send(bucket, placement, plan, digest, record, marker, strict)
+
+    def _send_notices(self) -> None:
+        assert self._handover is not None
+        self._handover.notices.send(-(-self._left_ms() // 2), self._on_notices)
 
     def _on_notices(self, refused: list[WaitingRequest], failure: Failure) -> None:
         if not refused or self._go_on_without(refused, failure):
@@ -485,10 +499,13 @@ class CellOperation:
         return True
 
     def _on_put(self, result: PutResult | Failure) -> None:
-        if isinstance(result, PutResult):
-            self._answer(result)
+        is_before_notices = self._handover is not None and self._handover.notices.are_due
+        if not isinstance(result, PutResult):
+            self._fail(Failure("unavailable", _NOT_SPREAD, result.missing) if is_before_notices else result)
+        elif is_before_notices:
+            self._send_notices()
         else:
-            self._fail(result)
+            self._answer(result)
 
     def _on_contested(self, contested: list[Contested]) -> None:
         """W nodes hold it, and some of them knew more than this node did."""

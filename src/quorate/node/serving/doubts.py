@@ -14,7 +14,7 @@ from quorate.core.keyspace import storage_key
 from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import TAKEN_BY_ANOTHER, Failure, PutRequest, PutResult, Taker
-from quorate.core.takes import Receipt, Take, removal_of, rivals_of, share_of
+from quorate.core.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
 from quorate.node.peers.steps import Wait, pause
 from quorate.node.serving.receipts import Forgotten, Sides
 from quorate.node.serving.turns import turn_sides
@@ -66,8 +66,8 @@ class Doubt:
             attempt += 1
             token = ports.rng.below(2**53)
             try:
-                is_claimed = await self._write((Change(CLAIM_SOURCE, b"", token),))
-                result = await self._share(attempt) if is_claimed else None
+                claim = await self._write((Change(CLAIM_SOURCE, b"", token),))
+                result = await self._share(attempt) if isinstance(claim, PutResult) else None
             except (_Undecidable, Forgotten):
                 await self._release(token)
                 return None
@@ -78,7 +78,7 @@ class Doubt:
 
     async def _share(self, attempt: int) -> PutResult | Failure | None:
         """None: this attempt has failed."""
-        if self._removal and not await self._write(self._removal):
+        if self._removal and not await self._remove():
             return None
         receipts, placement = self._coordinator.receipts, self._coordinator.view.placement_of(self._key)
         sides = [*turn_sides(placement), *placement.first_sides]
@@ -95,15 +95,22 @@ class Doubt:
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
 
-    async def _write(self, changes: tuple[Change, ...]) -> bool:
-        """True if it is done. Raises `_Undecidable` if it never will be."""
+    async def _remove(self) -> bool:
+        """True if a majority has the removal. Data that has not reached them yet would come back later."""
+        result = await self._write(self._removal)
+        if isinstance(result, Failure):
+            return result.kind == "wrong type"  # A client has replaced the key.
+        return is_known(self._take, result.context.clock)
+
+    async def _write(self, changes: tuple[Change, ...]) -> PutResult | Failure:
+        """Raises `_Undecidable` if it will never be done."""
         view = self._coordinator.view
         if view.bucket_of(self._key).serialised or view.is_retired(self._key):
             raise _Undecidable
         result = await self._put(changes)
         if isinstance(result, Failure) and result.kind == "caller":
             raise _Undecidable
-        return isinstance(result, PutResult) or result.kind == "wrong type"  # A client has replaced the key.
+        return result
 
     async def _release(self, token: int) -> bool:
         """True if the claim has lasted."""

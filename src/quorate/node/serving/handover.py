@@ -35,6 +35,8 @@ class Handover:
         self._takings: Takings | None = None
         self._takes: dict[WaitingRequest, Take] = {}
         self._vague: list[WaitingRequest] = []
+        self._has_left_out = False
+        """The write goes on without a request whose taker may have a notice."""
 
     def reset(self) -> None:
         """The write is worked out again."""
@@ -44,6 +46,7 @@ class Handover:
         self, write: CellWrite, record: Record | None, rehearsal: Rehearsal | None, requests: Sequence[WaitingRequest]
     ) -> None:
         """Call it before the requests are applied."""
+        self._has_left_out = self.notices.are_for_others(requests)
         if self._coordinator.view.level < RECEIPTS_LEVEL:
             return
         if any(one.request.taker is not None or any(self._needs(one)) for one in requests):
@@ -102,7 +105,7 @@ class Handover:
         if is_move and one.request.taker is not None:  # `doubts` leaves its own.
             return False, False
         has_turn = self._turn is not None and self._turn.is_held and self._turn.needs_receipts
-        here = coordinator.claims.needs_receipts(self._key) if is_move else has_turn
+        here = self._has_left_out or (coordinator.claims.needs_receipts(self._key) if is_move else has_turn)
         if not (is_move or takes_data(changes)) or not coordinator.view.placement_of(self._key).first_sides:
             return here, False
         return here, self._first is None or self._first.needs_receipts

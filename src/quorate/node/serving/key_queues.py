@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from quorate.core.changes import PATCH, adopts, is_long
+from quorate.core.changes import EXCHANGE, PATCH, adopts, is_long
 from quorate.core.limits import CHANGES_WAITING_MAX
 from quorate.core.store import Failure, GetRequest, PutRequest
+from quorate.core.turns import takes_data
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -129,13 +130,22 @@ class KeyQueues:
 
 
 def _together(waiting: list[WaitingRequest]) -> int:
-    """How many of the first requests one short step can do. A long write, or an adoption, is done alone."""
+    """How many of the first requests one short step can do. A long write, or an adoption, is done alone.
+
+    A notice or receipt names what the stored record holds (`core.takes`). So a GETDEL does not follow other writes in
+    its step, and the requests that settle a take in doubt are done alone.
+    """
     patches = count = 0
+    has_others = False
     for place, one in enumerate(waiting):
         request = one.request
         if isinstance(request, PutRequest) and (changes := request.changes):
             patches += int(changes[0].action == PATCH)
             count += len(changes)
             if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
+                return max(1, place)
+            if request.taker is None:
+                has_others = True
+            elif not takes_data(changes) or (has_others and changes[0].action == EXCHANGE):
                 return max(1, place)
     return len(waiting)

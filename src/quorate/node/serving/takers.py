@@ -132,6 +132,10 @@ class Notices:
     def are_due(self) -> bool:
         return bool(self._due)
 
+    def are_for_others(self, requests: Sequence[WaitingRequest]) -> bool:
+        """True if a taker may have a notice, and its request is not among these."""
+        return bool(self._sent) and not self._sent.keys() <= {one.request.taker for one in requests}
+
     def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
         """True if a taker may have a notice that is not the outcome of one of these requests."""
         outcomes = {one.request.taker: one.outcome for one in done}

@@ -10,9 +10,24 @@ from typing import Any
 
 import pytest
 
+from quorate.core.changes import REMOVE_SEEN
+from quorate.core.generations import holds_values
 from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
-from quorate.core.messages import FarWrite, ForwardReply, PartialWrite, ReceiptsWrite, Write
+from quorate.core.messages import (
+    FarWrite,
+    ForwardPut,
+    ForwardReply,
+    HintedWrite,
+    PartialWrite,
+    ReadReply,
+    ReceiptsWrite,
+    TakeNoticeReply,
+    TurnReply,
+    Write,
+    WriteBatch,
+)
 from quorate.core.ports import Space
+from quorate.core.record import decode_record
 from quorate.core.takes import RECEIPTS_KEPT_MS
 from quorate.node.serving import doubts
 from quorate.node.storage import receipts
@@ -241,6 +256,143 @@ def test_a_lost_reply_does_not_lose_the_value() -> None:
     cluster.world.run(1_500)
     let_go()
     assert reply_of(cluster, client) == b"job"
+
+
+def drop(cluster: Cluster, is_dropped: Callable[[int, int, Any], object]) -> Callable[[], None]:
+    """Returns the end of the fault."""
+    transmit = cluster.transmit
+    cluster.transmit = lambda *sent: None if is_dropped(*sent) else transmit(*sent)
+    return partial(setattr, cluster, "transmit", transmit)
+
+
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+def test_data_that_only_its_coordinator_had_does_not_come_back_with_it(creation, take, wanted) -> None:
+    cluster = Cluster("w=1")
+    end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
+    cluster.call(cluster.first, on_key(creation))
+    end()
+    for node in set(cluster.nodes) - {cluster.first, cluster.fallback}:
+        cluster.cut(cluster.fallback, node)
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakeNoticeReply):
+            cluster.world.at(0, lambda: (end(), cluster.kill(cluster.first), cluster.heal()))
+        return isinstance(message, TakeNoticeReply) or (isinstance(message, Write) and not message.id)  # A repair.
+
+    end = drop(cluster, is_dropped)
+    assert flat(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
+    assert cluster.counter("takes_in_doubt")
+    cluster.come_back(cluster.first)
+    assert cluster.call(cluster.first, on_key("wait 3000; EXISTS @")) == 0
+
+
+def test_a_take_is_not_settled_by_replicas_that_have_yet_to_get_its_data() -> None:
+    cluster, late = Cluster("w=1"), []
+    disagree(cluster)
+    end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
+    cluster.call(cluster.second, on_key("SET @ job"))
+    client = send(cluster, cluster.second, on_key("GETDEL @"))
+    cluster.world.run(900)
+    end()
+    revealing = (Write, HintedWrite, ReadReply, TurnReply)
+    drop(cluster, lambda sender, _, message: sender == cluster.second and isinstance(message, revealing))
+    cluster.heal()
+    cluster.world.run(1_000)
+    type(cluster).transmit(cluster, *next(one for one in late if isinstance(one[2], Write)))
+    assert reply_of(cluster, client) == b"job" and cluster.counter("takes_in_doubt")
+    assert cluster.call(cluster.first, on_key("wait 10; GETDEL @")) is None
+
+
+def busy(cluster: Cluster) -> Callable[[], None]:
+    """Requests for the key wait at `first`, and become one write when the result is called."""
+    let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
+    send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
+    cluster.world.run(10)
+    return let_go
+
+
+@pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
+def test_a_write_that_goes_on_without_a_silent_taker_leaves_receipts(rival: str, wanted: object) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    let_go, clients = busy(cluster), []
+    for node, line in ((cluster.fallback, "SPOP @"), (cluster.first, rival)):
+        clients.append(send(cluster, node, on_key(line)))
+        cluster.world.run(15)
+    let_go()
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakeNoticeReply):
+            cluster.cut(sender, target)
+        return isinstance(message, TakeNoticeReply)
+
+    drop(cluster, is_dropped)
+    assert [reply_of(cluster, client) for client in clients] == [None, wanted] and cluster.counter("takes_in_doubt")
+
+
+@pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
+def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
+    """Its notice would not name the edit, so the edit was lost or the value was handed out twice."""
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
+    disagree(cluster)
+    let_go = busy(cluster)
+    editor, taker = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
+    cluster.world.run(10)
+    let_go()
+    late = []
+
+    def is_late(sender: int, target: int, message: Any) -> bool:
+        is_write = sender == cluster.first and isinstance(message, (Write, HintedWrite))
+        if is_write and not holds_values(decode_record(message.body)):
+            late.append((sender, target, message))
+            return True
+        return False
+
+    end = drop(cluster, is_late)
+    rival = cluster.call(cluster.second, on_key("wait 300; GETDEL @"))
+    end()
+    for sent in late:
+        cluster.transmit(*sent)
+    assert (rival, reply_of(cluster, taker)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
+
+
+def test_a_getdel_beside_a_late_removal_does_not_take_credit_for_its_value() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
+    late = []
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakeNoticeReply):
+            cluster.cut(sender, target)
+            cluster.world.at(0, cluster.heal)
+        elif isinstance(message, ForwardPut) and message.request.changes[0].action == REMOVE_SEEN:
+            late.append((sender, target, message))
+        return isinstance(message, TakeNoticeReply) or (sender, target, message) in late
+
+    end = drop(cluster, is_dropped)
+    client = send(cluster, cluster.fallback, on_key("GETDEL @"))
+    cluster.run_until(lambda: bool(late), "the removal leaves")
+    end()
+    cluster.muted.add(cluster.fallback)
+    cluster.world.run(1_100)
+    let_go = busy(cluster)
+    cluster.nodes[cluster.first].coordinator.put(late[0][2].request, lambda result: None, 1_000)
+    rival = send(cluster, cluster.first, on_key("GETDEL @"))
+    cluster.world.run(10)
+    let_go()
+    assert reply_of(cluster, rival) is None
+    cluster.muted.clear()
+    assert reply_of(cluster, client) == b"5"
+
+
+def test_a_node_that_stops_waits_for_a_getdel_in_doubt() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    assert client.server.pops_in_flight == 1
+    cluster.heal()
+    assert reply_of(cluster, client) == b"job" and client.server.pops_in_flight == 0
 
 
 def begin_fault(cluster: Cluster, rng: random.Random, node: int, idle: list[int]) -> Callable[[], object]:
