@@ -17,7 +17,7 @@ from quorate.core.store import TAKEN_BY_ANOTHER, Failure, PutRequest, PutResult,
 from quorate.core.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
 from quorate.node.peers.steps import Wait, pause
 from quorate.node.serving.receipts import Forgotten, Sides
-from quorate.node.serving.turns import turn_sides
+from quorate.node.serving.turns import take_sides
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -81,7 +81,7 @@ class Doubt:
         if self._removal and not await self._remove():
             return None
         receipts, placement = self._coordinator.receipts, self._coordinator.view.placement_of(self._key)
-        sides = [*turn_sides(placement), *placement.first_sides]
+        sides = take_sides(placement)
         self._sides.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
         found = await receipts.read(self._key, names, self._since_ms, list(self._sides))

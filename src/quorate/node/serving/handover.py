@@ -16,7 +16,7 @@ from quorate.core.turns import is_of_move, takes_data
 from quorate.node.peers.steps import run
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.takers import Notices
-from quorate.node.serving.turns import Turn, turn_sides
+from quorate.node.serving.turns import Turn, take_sides, turn_sides
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -78,7 +78,7 @@ class Handover:
             if receipt is not None and first and self._first is not None:
                 self._first.receipts.append(receipt)
             elif receipt is not None and first:
-                here, sides = True, [*turn_sides(placement), *placement.first_sides]
+                here, sides = True, take_sides(placement)
             if receipt is not None and here:
                 due[one] = receipt
         if due:

@@ -28,7 +28,7 @@ from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.steps import run
 from quorate.node.serving.doubts import Doubt, Notice
 from quorate.node.serving.key_queues import WaitingRequest
-from quorate.node.serving.turns import turn_sides
+from quorate.node.serving.turns import take_sides
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -174,8 +174,7 @@ class Notices:
         return notices
 
     def _sides(self) -> list[tuple[int, ...]]:
-        placement = self._coordinator.view.placement_of(self._key)
-        return [*turn_sides(placement), *placement.first_sides]
+        return take_sides(self._coordinator.view.placement_of(self._key))
 
 
 def _takes(one: WaitingRequest) -> bool:

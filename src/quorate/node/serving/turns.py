@@ -70,6 +70,11 @@ def turn_sides(placement: Placement) -> tuple[tuple[int, ...], ...]:
     return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
 
 
+def take_sides(placement: Placement) -> list[tuple[int, ...]]:
+    """Who grants the turns of a command that takes data: this region, and the first."""
+    return [*turn_sides(placement), *placement.first_sides]
+
+
 class Turns:
     """This node as a replica."""
 
