@@ -52,6 +52,7 @@ CONSTANTS: Final = (
     "quorate/core/record_types.py",
     "quorate/core/ring/regions.py",
     "quorate/core/store.py",
+    "quorate/core/takes.py",
     "quorate/core/transaction_traces.py",
     "quorate/core/transactions.py",
     "quorate/core/users.py",
