@@ -143,6 +143,8 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     (`core.kept_lifetimes`)."""
     taker: Taker | None = None
     """It must learn what the request takes before that is stored. From feature level 4."""
+    is_local: bool = False
+    """This node coordinates it, if it may store the key. A failure of another node then cannot lose it."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

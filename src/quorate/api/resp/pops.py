@@ -25,7 +25,7 @@ from quorate.core.record_types import Context
 from quorate.core.store import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.session import Operation, Session
+from quorate.data.session import Operation, Options, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 
@@ -102,8 +102,7 @@ class Pop(Generic[R]):
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
         if age_ms < limits.PUT_BACK_MS_MAX:
             return True
-        is_full = self._server.pops_in_flight > limits.ABANDONED_POPS_MAX
-        if self.taken is None or is_full or age_ms >= limits.ABANDONED_POP_MS_MAX:
+        if self.taken is None or not _may_go_on_alone(self._call, self._began_ms):
             return False
         self._dismiss()
         return True
@@ -168,7 +167,10 @@ async def _take_always_writable(
         taken = await take(call)
         if taken is None or not _has_left(call, began_ms):
             return taken
-        if failure := await taken.put_back(Session(call.connection.server.database)):
+        # The write cannot be repeated, so it must not depend on another coordinator.
+        session = Session(call.connection.server.database, options=Options(is_local=True))
+        session.keeps_resolving = partial(_may_go_on_alone, call, began_ms)
+        if failure := await taken.put_back(session):
             _report_loss(call, keys, failure)
         raise Failed(IN_DOUBT)
 
@@ -182,6 +184,13 @@ def _in_flight(call: Call) -> Iterator[None]:
         yield
     finally:
         server.pops_in_flight -= 1
+
+
+def _may_go_on_alone(call: Call, began_ms: float) -> bool:
+    """The bounds for pops whose clients no longer wait."""
+    server = call.connection.server
+    is_full = server.pops_in_flight > limits.ABANDONED_POPS_MAX
+    return not is_full and server.clock.monotonic_ms() - began_ms < limits.ABANDONED_POP_MS_MAX
 
 
 def _has_left(call: Call, began_ms: float) -> bool:

@@ -168,13 +168,15 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
 async def _until_done(
     session: Session, operation: Callable[[Session], Operation[T]], is_idempotent: bool = False
 ) -> T | Failure:
-    """Repeats an operation that was not done, for `PUT_BACK_MS_MAX`."""
+    """Repeats an operation that was not done, for as long as `persistently` does."""
     clock, passing = session.database.clock, ["unavailable", "overloaded", *["unknown"] * is_idempotent]
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
     while True:
         apart = session.fork()
         result = await apart.outcome(operation(apart))
-        if not isinstance(result, Failure) or result.kind not in passing or clock.monotonic_ms() >= ends_ms:
+        if not isinstance(result, Failure) or result.kind not in passing:
+            return result
+        if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
             return result
         await session.pause(_RETRY_MS)
 

@@ -357,11 +357,18 @@ class Coordinator:
         in_turn = bool(changes) or bucket.serialised
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
             elsewhere = self._is_for_another(request, placement)
-        if placement.coordinates and not self.fence.reason and not elsewhere:
+        is_here = placement.coordinates and not elsewhere
+        if (is_here or (request.is_local and self._may_store(bucket, placement, partition))) and not self.fence.reason:
             self.load.traffic.note_write(partition, name, key, size_bytes, bool(changes))
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
             self._forward_put(request, reply, bucket, placement, partition, w, timeout_ms, remaining_ms)
+
+    def _may_store(self, bucket: BucketView, placement: Placement, partition: int) -> bool:
+        """True if this node may coordinate a write of an always-writable bucket, as a replica or as a fallback."""
+        if bucket.serialised or partition in self.filling.held_back:
+            return False
+        return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
 
     def _with_taker(self, request: PutRequest, reply: PutReply, bucket: BucketView) -> tuple[PutRequest, PutReply]:
         """A request that is repeated here keeps its taker."""

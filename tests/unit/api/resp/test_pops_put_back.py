@@ -1,0 +1,68 @@
+"""In an always-writable bucket, the element of a client that has left goes back once, whichever other node fails."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.core.limits import PUT_BACK_MS_MAX
+from quorate.core.messages import TurnEnd
+from tests.regressions.test_pop_loses_its_element import faults_of
+from tests.unit.node.serving.test_kept_lifetimes import Cluster
+from tests.unit.node.serving.test_takes import on_key
+from tests.unit.node.serving.test_turns import send
+from tests.unit.resp_session import Session
+
+POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
+
+
+def leave_during(cluster: Cluster, node: int, take: str) -> Session:
+    """Returns when the pop is stored, and its client has closed the connection."""
+    cluster.sent.clear()
+    client = send(cluster, node, on_key(take))
+    while not any(isinstance(message, TurnEnd) for _, _, message in cluster.sent):
+        cluster.world.run(0.25)
+    assert client.server.pops_in_flight
+    client.connection.connection_lost(None)
+    return client
+
+
+def size_after(cluster: Cluster, client: Session, size: str) -> Any:
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
+    return cluster.call(cluster.second, on_key(f"wait 3000; {size}"))
+
+
+@pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
+@pytest.mark.parametrize("origin", ["second", "fallback"])
+@pytest.mark.parametrize("count", [1, 2_000])
+def test_whenever_a_fault_begins_the_element_goes_back(add, member, take, size, origin, count) -> None:
+    cluster = Cluster()
+    node = getattr(cluster, origin)
+    members = " ".join(member.format(f"job{number}") for number in range(count))
+    cluster.call(node, on_key(f"{add} {members}; EXPIRE @ 5000; wait 10; PING"))
+    for name, (begin, end) in faults_of(cluster, node).items():
+        for delay_ms in range(30):
+            client = leave_during(cluster, node, take)
+            cluster.world.run(delay_ms)
+            if not client.server.pops_in_flight:
+                break
+            begin()
+            cluster.world.run(1_100)
+            end()
+            assert size_after(cluster, client, size) == count, (name, delay_ms)
+            assert 0 < cluster.call(node, on_key("TTL @")) < 5_000, (name, delay_ms)
+        assert delay_ms and size_after(cluster, client, size) == count, "the faults have met every step"
+
+
+@pytest.mark.parametrize("delay_ms", range(6))
+def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    client = leave_during(cluster, cluster.second, "SPOP @")
+    cluster.world.run(delay_ms)
+    for other in set(cluster.nodes) - {cluster.second}:
+        cluster.cut(cluster.second, other)
+    cluster.world.run(PUT_BACK_MS_MAX + 10_000)
+    cluster.heal()
+    assert size_after(cluster, client, "SCARD @") == 1
