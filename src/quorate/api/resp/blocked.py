@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.api.resp import replies
@@ -42,6 +43,8 @@ _ENDED: Final = Failure("caller", "the client has left")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 _YIELD_MS: Final = 50
 """How long a client waits for its turn at an earlier key. Older clients may take all that this key has."""
+_LINES_PER_STEP: Final = 256
+"""A client with more keys joins and leaves their lines in steps, and makes one attempt in each step."""
 _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
@@ -93,6 +96,11 @@ class BlockedClient:
         self._deadline: Timer | None = None
         self._retry: Timer | None = None
         self._lines: list[Line] = []
+        self._joining: deque[tuple[Key, Context]] = deque()
+        """The keys whose lines it has yet to join, and their versions. `_lines` is not empty meanwhile."""
+        self._leaving: dict[Key, tuple[Line, bool]] = {}
+        """The lines that it has yet to leave, and whether it has the turn there."""
+        self._step_is_due = False
         self._turns: deque[Line] = deque()
         """The lines in which it has the turn. An attempt is for the first."""
         self._pop: Pop[Taken] | None = None
@@ -130,8 +138,12 @@ class BlockedClient:
             self._attempt(self._request.keys)
 
     def take_turn(self, line: Line) -> None:
-        self._turns.append(line)
-        self.advance()
+        if line.key in self._leaving:
+            self._leaving[line.key] = (line, True)
+            self._leave(line.key)
+        else:
+            self._turns.append(line)
+            self._proceed()
 
     def wake(self) -> None:
         self._advance_later(0)
@@ -252,7 +264,7 @@ class BlockedClient:
 
     def _wait(self) -> None:
         """An attempt has found nothing."""
-        request, server = self._request, self._server
+        server = self._server
         self._failing_since_ms = None
         if not self._waited:
             self._waited = True
@@ -264,9 +276,34 @@ class BlockedClient:
             line = self._turns.popleft()
             line.on_nothing(self._seen[line.key])
         elif not self._lines:
-            wanted = self if request.wanted is None else request.wanted
-            self._lines = [server.database.lines.join(self, key, wanted, seen) for key, seen in self._seen.items()]
+            self._joining.extend(self._seen.items())
+            self._join_some()
+        self._proceed()
+
+    def _proceed(self) -> None:
+        """An attempt on a local key ends immediately, so those for thousands of keys would run without a pause."""
+        if len(self._request.keys) <= _LINES_PER_STEP:
+            self.advance()
+        elif not self._step_is_due:
+            self._step_is_due = True
+            self._server.scheduler.call_soon(self._step)
+
+    def _step(self) -> None:
+        self._step_is_due = False
+        self._leave_some()
+        self._join_some()
         self.advance()
+
+    def _join_some(self) -> None:
+        """A late join misses no write: the line's watch names the version that was read."""
+        wanted = self if self._request.wanted is None else self._request.wanted
+        for _ in range(min(len(self._joining), _LINES_PER_STEP)):
+            key, seen = self._joining.popleft()
+            if key in self._leaving:
+                self._leave(key)
+            self._lines.append(self._server.database.lines.join(self, key, wanted, seen))
+        if self._joining:
+            self._proceed()
 
     def _on_deadline(self) -> None:
         self._timed_out = True
@@ -286,11 +323,24 @@ class BlockedClient:
         self._pop = None
 
     def _leave_lines(self) -> None:
-        lines, self._lines = self._lines, []
-        for line in lines:
-            line.remove(self)
-        while self._turns:
-            self._turns.popleft().on_left()
+        turns = {line.key: (line, True) for line in self._turns}
+        self._leaving.update({line.key: (line, False) for line in self._lines if line.key not in turns} | turns)
+        self._lines.clear()
+        self._turns.clear()
+        self._joining.clear()
+        self._leave_some()
+
+    def _leave_some(self) -> None:
+        for key in list(islice(self._leaving, _LINES_PER_STEP)):
+            self._leave(key)
+        if self._leaving:
+            self._proceed()
+
+    def _leave(self, key: Key) -> None:
+        line, has_turn = self._leaving.pop(key)
+        line.remove(self)
+        if has_turn:
+            line.on_left()
 
     def _finish(self, reply: bytes) -> None:
         connection = self._connection

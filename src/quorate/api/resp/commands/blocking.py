@@ -68,7 +68,8 @@ def _many(taken: queues.Elements, resp3: bool) -> list[bytes]:
 
 def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:
     """A pop from the first of these keys that has elements. It does not wait unless it gets a timeout."""
-    name_of = {call.key(name): name for name in reversed(names)}
+    named = [call.key(name) for name in names]
+    name_of = dict(zip(reversed(named), reversed(names), strict=True))
 
     async def take(inside: Call, keys: Sequence[Key], waited: bool) -> Taken | None:
         for at, key in enumerate(keys):
@@ -80,7 +81,7 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
                 return Taken(reply, taken.put_back)
         return None
 
-    return Request(list(dict.fromkeys(map(call.key, names))), take, None, kind, offers=partial(queues.holds, kind=kind))
+    return Request(list(dict.fromkeys(named)), take, None, kind, offers=partial(queues.holds, kind=kind))
 
 
 def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
