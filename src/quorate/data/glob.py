@@ -12,17 +12,23 @@ from __future__ import annotations
 
 import re
 from functools import cached_property
+from typing import Final
+
+_STARS: Final = re.compile(rb"\*+")
+_PLAIN: Final = re.compile(rb"[^*?\[\\]*")
+_SPECIAL: Final = re.compile(rb"[?\[\\]")
+"""The special bytes other than `*`."""
 
 
 class _Segment:
     """A part of a pattern without a `*`."""
 
-    def __init__(self, parts: list[int | bytes]) -> None:
+    def __init__(self, parts: bytes | list[int | bytes]) -> None:
         """`parts`: for each byte of the text, that byte, or an expression that matches it."""
         self.size = len(parts)
-        literal = bytes([part for part in parts if isinstance(part, int)])
+        literal = parts if isinstance(parts, bytes) else bytes([part for part in parts if isinstance(part, int)])
         self._literal = literal if len(literal) == len(parts) else None
-        self._parts = parts if self._literal is None else []
+        self._parts = parts if self._literal is None else b""
 
     @cached_property
     def _expression(self) -> re.Pattern[bytes]:
@@ -53,8 +59,16 @@ def literal_prefix(pattern: bytes) -> bytes:
     return bytes(found)
 
 
+def plain_prefix(pattern: bytes) -> bytes:
+    """`literal_prefix` up to the first backslash, which needs no loop."""
+    found = _PLAIN.match(pattern)
+    return found[0] if found else b""
+
+
 def compile_glob(pattern: bytes) -> Glob:
     """The segments of a pattern, for `matches`."""
+    if not _SPECIAL.search(pattern):  # The usual pattern needs no loop over its bytes. One command may have thousands.
+        return list(map(_Segment, _STARS.split(pattern)))
     segments: list[list[int | bytes]] = [[]]
     at = 0
     while at < len(pattern):

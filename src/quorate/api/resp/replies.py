@@ -69,7 +69,11 @@ def time(unix_ms: int) -> bytes:
 
 def check_size(parts: Sequence[bytes | None]) -> None:
     """Raise `CallerError` if a reply of these parts would be too large. One value may be among them many times."""
-    size = sum([len(part) for part in parts if part is not None])
+    check_total(sum([len(part) for part in parts if part is not None]))
+
+
+def check_total(size: int) -> None:
+    """Raise `CallerError` if a reply of this many bytes would be too large."""
     if size > COMMAND_BYTES_MAX:
         raise CallerError(f"the reply would have {size} bytes, and {COMMAND_BYTES_MAX} are allowed; ask for fewer")
 

@@ -18,7 +18,7 @@ from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.users import ANY, Account
-from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
+from quorate.data.glob import Glob, compile_glob, literal_prefix, matches, plain_prefix
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -102,8 +102,10 @@ class Subscriptions:
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
         """By kind, and by the channel or pattern."""
+        self._prefixes: dict[bytes, bytes] = {}
+        """Pattern → what its channels begin with."""
         self._globs: dict[bytes, Glob] = {}
-        """The patterns."""
+        """A pattern is compiled when a channel first has its prefix, since one command may bring thousands."""
         self._held_bytes = 0
         self.to_keyspace = 0
         """How many subscriptions are to keyspace notifications."""
@@ -127,8 +129,8 @@ class Subscriptions:
         self._held_bytes += _held_bytes(name)
         self.to_keyspace += name.startswith(_KEYSPACE)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
-        if kind == PATTERN and name not in self._globs:
-            self._globs[name] = compile_glob(name)
+        if kind == PATTERN and name not in self._prefixes:
+            self._prefixes[name] = plain_prefix(name)
 
     def remove(self, subscriber: Subscriber, kind: int, name: bytes) -> None:
         if name not in subscriber.names[kind]:
@@ -141,7 +143,8 @@ class Subscriptions:
         if not others:
             del self.subscribers[kind][name]
             if kind == PATTERN:
-                del self._globs[name]
+                del self._prefixes[name]
+                self._globs.pop(name, None)
 
     def forget(self, subscriber: Subscriber) -> None:
         """End all subscriptions of a connection."""
@@ -155,15 +158,20 @@ class Subscriptions:
         kind = SHARDED if sharded else CHANNEL
         received = self._push(kind, channel, [channel, message], about)
         if not sharded:
-            for pattern in [pattern for pattern, glob in self._globs.items() if matches(glob, channel)]:
+            for pattern in self._patterns_of(channel):
                 received += self._push(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
     def count(self, channel: bytes, sharded: bool) -> int:
         """How many subscribers on this node would receive a message."""
         count = len(self.subscribers[SHARDED if sharded else CHANNEL].get(channel, ()))
-        patterns = [] if sharded else [pattern for pattern, glob in self._globs.items() if matches(glob, channel)]
+        patterns = [] if sharded else self._patterns_of(channel)
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
+
+    def _patterns_of(self, channel: bytes) -> list[bytes]:
+        possible = [pattern for pattern, prefix in self._prefixes.items() if channel.startswith(prefix)]
+        self._globs.update({pattern: compile_glob(pattern) for pattern in possible if pattern not in self._globs})
+        return [pattern for pattern in possible if matches(self._globs[pattern], channel)]
 
     def _push(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
         subscribers = self.subscribers[kind].get(name)

@@ -7,12 +7,16 @@ from typing import Any
 
 import pytest
 
+from quorate.api.resp import blocked, subscriptions
+from quorate.api.resp.commands import collections
 from quorate.api.resp.commands.streams import groups as group_commands
+from quorate.core import limits
 from quorate.core.buckets import BucketProperties
 from quorate.data.glob import compile_glob, matches
 from quorate.data.session import Session
 from quorate.data.slices import ITEMS_PER_TURN
 from quorate.data.types.streams import groups, stored
+from quorate.data.waiting import Line
 from tests.unit.isolated_sessions import Clients
 
 KEYS = [f"k{number}" for number in range(1_000)]
@@ -162,3 +166,72 @@ def test_a_pattern_that_almost_matches_everywhere() -> None:
     glob = compile_glob(b"*" + b"a" * 2_000 + b"b*")
     assert not any(matches(glob, b"a" * 4_000) for _ in range(100))
     assert matches(glob, b"a" * 4_000 + b"bc")
+
+
+@pytest.mark.parametrize(("owner", "name"), [(Line, "add"), (Line, "remove"), (blocked.BlockedClient, "_attempt")])
+@pytest.mark.sources
+def test_a_client_waits_for_many_keys_in_steps(owner: type, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    clients, steps, method = Clients(), [0], getattr(owner, name)
+
+    def counted(*arguments: Any) -> None:
+        if not steps[-1]:
+            clients.servers[1].scheduler.call_soon(lambda: steps.append(0))
+        steps[-1] += 1
+        method(*arguments)
+
+    monkeypatch.setattr(owner, name, counted)
+    client = clients.client()
+    client.send(("BLPOP", *KEYS, 1.5 * limits.WATCH_RENEWAL_MS / 1_000))
+    assert client.replies(2 * limits.WATCH_RENEWAL_MS) == [None]
+    assert sum(steps) >= len(KEYS) and max(steps) < len(KEYS) / 2
+    assert not clients.servers[1].database.lines.open
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("at", [0, 5, -1])
+@pytest.mark.sources
+def test_clients_that_wait_in_steps_get_each_element_once(size: int, at: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blocked, "_LINES_PER_STEP", 1)
+    clients, keys = Clients(size), KEYS[:12]
+    workers = [clients.client() for _ in range(4)]
+    for worker in workers:
+        worker.send(("BLPOP", *keys, 0))
+        assert worker.replies() == []
+    workers.pop(1).connection.connection_lost(None)
+    producer = clients.client(size)
+    producer.send(("MULTI",), *[("RPUSH", key, key) for key in (keys[at], keys[3], keys[7], keys[8])], ("EXEC",))
+    taken = [reply[1] for worker in workers for reply in worker.replies(300)]
+    producer.replies()
+    left = [element for key in keys for element in producer.call("LRANGE", key, 0, -1)]
+    assert len(taken) == 3 and sorted(taken + left) == sorted([keys[one].encode() for one in (at, 3, 7, 8)])
+    assert not clients.servers[1].database.lines.open
+
+
+@pytest.mark.sources
+def test_a_pattern_is_compiled_once_and_only_for_its_channels(monkeypatch: pytest.MonkeyPatch) -> None:
+    compiled: list[bytes] = []
+    monkeypatch.setattr(subscriptions, "compile_glob", lambda one: compiled.append(one) or compile_glob(one))
+    clients = Clients()
+    subscriber, publisher = clients.client(), clients.client()
+    assert len(subscriber.together(("PSUBSCRIBE", *[f"{key}:*" for key in KEYS], r"\k7:?"))) == len(KEYS) + 1
+    assert not compiled
+    assert publisher.together(("PUBLISH", "k7:a", "m"), ("PUBLISH", "k7:ab", "m")) == [2, 1]
+    assert compiled == [b"k7:*", rb"\k7:?"]
+
+
+@pytest.mark.sources
+def test_the_size_of_a_large_sample_is_added_up_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = Clients().client()
+    client.call("HSET", "hash", "field", b"v" * (limits.COMMAND_BYTES_MAX // 1_000 + 1))
+    monkeypatch.setattr(collections, "ITEMS_PER_TURN", 100)
+    steps = calls_between_pauses(monkeypatch, Session, "get")
+    assert "ask for fewer" in client.call("HRANDFIELD", "hash", -1_000, "WITHVALUES")
+    assert len(steps) >= 10
+    assert client.call("HRANDFIELD", "hash", -1_000) == [b"field"] * 1_000
+
+
+@pytest.mark.parametrize("word", ["and", "or", "elseif", "break"])
+def test_only_whole_words_count_as_the_branches_of_a_script(word: str) -> None:
+    client = Clients().client()
+    assert client.call("EVAL", "return 1 --" + f" x{word} {word}x _{word} ({word})" * 8_000, 0) == 1
+    assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)

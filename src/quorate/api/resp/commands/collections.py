@@ -14,6 +14,7 @@ from quorate.core.cells import values
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
+from quorate.data.slices import ITEMS_PER_TURN
 from quorate.data.types import algebra, cells
 
 _PAGE_MIN: Final = 128
@@ -57,14 +58,26 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
         found = await cells.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
-        repeated = found if count < 0 else []  # Different members are within the limit of a read.
-        replies.check_size([member for member, _ in repeated])
+        if count < 0:  # Different members are within the limit of a read.
+            await _check_sizes(call, found, with_values)
         if encode is None or not with_values:
             return await long_replies.array(call, found, lambda one: replies.bulk(one[0]))
-        replies.check_size([value for _, value in repeated if isinstance(value, bytes)])
         return await long_replies.pairs(call, found, lambda one: replies.bulk(one[0]) + encode(one[1], call.resp3))
 
     return run
+
+
+async def _check_sizes(call: Call, found: list[cells.Member], with_values: bool) -> None:
+    members_bytes = values_bytes = 0
+    for begin in range(0, len(found), ITEMS_PER_TURN):
+        if begin:
+            await call.pause()
+        part = found[begin : begin + ITEMS_PER_TURN]
+        members_bytes += sum([len(member) for member, _ in part])
+        if with_values:
+            values_bytes += sum([len(value) for _, value in part if isinstance(value, bytes)])
+    replies.check_total(members_bytes)
+    replies.check_total(values_bytes)
 
 
 def count_of(arguments: list[bytes], least: int) -> int | None:

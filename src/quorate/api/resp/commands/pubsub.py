@@ -38,10 +38,10 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     subscriptions = connection.server.subscriptions
     subscriber = connection.subscriber or Subscriber(connection)
     subscriptions.check_room(subscriber, kind, arguments[1:])
-    confirmations = []
+    form, confirmations = _confirmation(connection, arguments[0]), []
     for name in arguments[1:]:
         subscriptions.add(subscriber, kind, name)
-        confirmations.append(_confirmation(connection, arguments[0], name, subscriber.count(kind)))
+        confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
     connection.subscriber = subscriber
     begin_notifications(connection.server)
     if not connection.resp3:
@@ -52,20 +52,21 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
     """From the given channels, or from all of this kind."""
     subscriber = connection.subscriber or Subscriber(connection)
-    confirmations = []
+    form, confirmations = _confirmation(connection, arguments[0]), []
     for name in arguments[1:] or list(subscriber.names[kind]):
         connection.server.subscriptions.remove(subscriber, kind, name)
-        confirmations.append(_confirmation(connection, arguments[0], name, subscriber.count(kind)))
+        confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
     if not confirmations:
-        confirmations.append(_confirmation(connection, arguments[0], None, subscriber.count(kind)))
+        confirmations.append(form % (replies.null(connection.resp3), subscriber.count(kind)))
     if connection.subscriber is not None and not subscriber.subscriptions:
         connection.end_subscriptions()
     connection.reply(b"".join(confirmations))
 
 
-def _confirmation(connection: RespConnection, command: bytes, name: bytes | None, count: int) -> bytes:
-    encoded = replies.encode([command.lower(), name, count], connection.resp3)
-    return replies.push(encoded) if connection.resp3 else encoded
+def _confirmation(connection: RespConnection, command: bytes) -> bytes:
+    """A format for the encoded name and the count. `replies.encode` is too slow for thousands of channels."""
+    form = replies.array([replies.bulk(command.lower()), b"%b", b":%d\r\n"])
+    return replies.push(form) if connection.resp3 else form
 
 
 def _ping(connection: RespConnection, arguments: list[bytes]) -> None:

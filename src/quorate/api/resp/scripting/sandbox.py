@@ -20,7 +20,7 @@ import gc
 import hashlib
 import re
 from collections.abc import Callable
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from time import thread_time
 from typing import Any, Final
@@ -50,7 +50,8 @@ Call = Callable[[list[bytes], bool], bytes]
 Outcome = tuple[bool, bytes, int]
 """(True, the reply, 0) if the script came to its end, or else (False, the error, its line or 0)."""
 _FILES: Final = ("bounds", "bytes", "cjson", "cmsgpack", "random", "replies", "struct")
-_BRANCHES: Final = re.compile(rb"\b(?:and|or|elseif|break)\b")
+_BRANCHES: Final = [re.compile(rb"%b\b(?<!\w%b)" % (word, word)) for word in (b"and", b"or", b"elseif", b"break")]
+"""Whole words. An expression that begins with its letters is found many times faster."""
 _BRANCHES_MAX: Final = 8_000
 """Lua compiles a chain of these in quadratic time."""
 _TOO_LONG: Final = b"the script has run for too long"
@@ -99,7 +100,8 @@ class LuaSandbox:
             raise CallerError(f"a script has at most {SCRIPTS_BYTES_MAX // MIB} MiB")
         if body.startswith(b"\x1b"):
             raise CallerError("a script is text, not compiled Lua")
-        if len(body) > _BRANCHES_MAX and next(islice(_BRANCHES.finditer(body), _BRANCHES_MAX, None), None):
+        branches = chain.from_iterable(word.finditer(body) for word in _BRANCHES)
+        if len(body) > _BRANCHES_MAX and next(islice(branches, _BRANCHES_MAX, None), None):
             raise CallerError(f"a script has at most {_BRANCHES_MAX} of the words and, or, elseif and break")
         if body.startswith(b"#!"):  # The line counts in error messages.
             body = b"\n" + body.partition(b"\n")[2]
