@@ -118,7 +118,7 @@ class Node:
         is now, with its present addresses. `newborn`: its identity was made just now. `new_cluster`: no member has
         served by `founding` yet. `on_departed` is called when it has left the cluster and has nothing more to do.
         Raises `StartupError`, `StorageError`."""
-        self.ports = ports
+        self.ports, self._is_newborn = ports, newborn
         self.fence = fence = Fence()
         self.rings = rings = RingKeeper(
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
@@ -167,8 +167,8 @@ class Node:
             log.info("the last stop was unclean; the log was replayed and nothing is missing")
         try:
             self.storage.trees.start()
-            if self.view.level >= RECEIPTS_LEVEL:
-                self.storage.receipts.load()
+            self.storage.receipts.load(self._is_newborn)
+            self._mark_receipts()
             self.filling.restore()
             self.missed.start()
             self.register_votes.start()
@@ -188,6 +188,13 @@ class Node:
         self._vacant_buckets.on_ring()
         self._check_disk()
         self.storage.epochs.start(ready)
+
+    def _mark_receipts(self) -> None:
+        try:
+            if self.view.level >= RECEIPTS_LEVEL:
+                self.storage.receipts.mark()
+        except StorageError as error:
+            self.on_disk_failed(error)
 
     def stop(self) -> None:
         """Write what is queued, and the hash trees. The assembly closes the transport before and the engine after."""
@@ -456,7 +463,7 @@ class Node:
         self.register_votes = RegisterVotes(ports, view, peers, rings, storage, filling, ring_service.decisions)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
-        ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
+        ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring, self._mark_receipts]
         self.held_keys = HeldKeys(ports, fence, view, rings, storage, filling, self.missed.meet)
         self._staleness = Staleness(ports, fence, view, peers, storage, self.coordinator.far_copies)
         self.readiness = Readiness(ports, fence, view, peers, rings, filling, ring_service.gossip.facts_of)

@@ -328,11 +328,12 @@ class Incarnations:
         self._attested.clear()
         self._last.age_ms = -1
         self._rings.forget()
-        if self._ports.options.anti_entropy_interval_ms > 0:
-            try:
+        try:
+            self._storage.receipts.distrust()
+            if self._ports.options.anti_entropy_interval_ms > 0:
                 self._filling.begin()
-            except StorageError as error:
-                self._on_failure(error)
+        except StorageError as error:
+            self._on_failure(error)
         return self._storage.epochs.distrust(max(*self._incarnations, *met))
 
     def _contacts(self) -> dict[int, Contact]:

@@ -91,10 +91,12 @@ def answers_until(
     timeout_ms: float,
     is_enough: Callable[[Answers], bool],
     hedge_ms: float = 0,
+    ask_self: Callable[[Message, Callable[[Message], None]], None] | None = None,
 ) -> Wait[Answers]:
     """As `answers`, but it ends as soon as they are enough.
 
     With `hedge_ms`, each member is asked only when the one before it has failed, or has been silent for that long.
+    With `ask_self`, `members` may include this node.
     """
 
     def start(resume: Callable[[Answers], None]) -> None:
@@ -111,7 +113,11 @@ def answers_until(
                 resume(dict(found))
             elif unasked:
                 member = unasked.pop(0)
-                ask(peers, [member], question, max(1, ends_ms - ports.clock.monotonic_ms()), partial(on_end, member))
+                if ask_self is not None and member == peers.own_number:
+                    ask_self(question(0), lambda reply: on_end(member, {member: reply}))
+                else:
+                    left_ms = max(1, ends_ms - ports.clock.monotonic_ms())
+                    ask(peers, [member], question, left_ms, partial(on_end, member))
                 if not hedge_ms:
                     go_on()
                 elif unasked:

@@ -13,6 +13,7 @@ from quorate.core.changes import CLAIM_SOURCE, RELEASE, Change, Outcome
 from quorate.core.keyspace import storage_key
 from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.core.record import EMPTY_CONTEXT
+from quorate.core.ring.transition import StagedRing
 from quorate.core.store import TAKEN_BY_ANOTHER, Failure, PutRequest, PutResult, Taker
 from quorate.core.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
 from quorate.node.peers.steps import Wait, pause
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 _PAUSE_MS: Final = 20
 _PAUSE_MAX_MS: Final = 500
 _RECEIPT_MS: Final = 500
+_TWO_PLANS_VERSIONS: Final = 6
+"""Two changes of members take at least this many ring versions. The taker may have missed the replicas between them."""
 
 
 class Notice(NamedTuple):
@@ -44,14 +47,17 @@ class _Undecidable(Exception):
 class Doubt:
     """One request, at its taker."""
 
-    def __init__(self, coordinator: Coordinator, request: PutRequest, notice: Notice, since_ms: float) -> None:
-        """`since_ms`: when the request began."""
+    def __init__(
+        self, coordinator: Coordinator, request: PutRequest, notice: Notice, since_ms: float, ring: StagedRing
+    ) -> None:
+        """`since_ms` and `ring`: when the request began."""
         assert request.taker is not None and notice.take is not None
         self._coordinator = coordinator
         self._request = request
         self._taker: Taker = request.taker
         self._outcomes = notice.outcomes
         self._since_ms = since_ms
+        self._ring = ring
         self._take = notice.take
         self._removal = removal_of(notice.take)
         partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
@@ -84,7 +90,7 @@ class Doubt:
         sides = take_sides(placement)
         self._sides.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
-        found = await receipts.read(self._key, names, self._since_ms, list(self._sides))
+        found = await receipts.read(self._key, names, self._since_ms, list(self._sides), self._possible_replicas())
         if found is None:
             return None
         rivals = rivals_of(self._taker, found)
@@ -94,6 +100,13 @@ class Doubt:
         if not await receipts.leave(self._key, [Receipt(spans, self._taker, attempt)], sides, _RECEIPT_MS):
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
+
+    def _possible_replicas(self) -> tuple[int, ...]:
+        """All members since the request began, if this node may have missed a ring with other replicas."""
+        before, now = self._ring, self._coordinator.view.ring
+        if now.version < before.version + _TWO_PLANS_VERSIONS:
+            return ()
+        return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
     async def _remove(self) -> bool:
         """True if a majority has the removal. Data that has not reached them yet would come back later."""

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from quorate.core.buckets import majority
 from quorate.core.messages import Message, ReceiptsAsk, ReceiptsReply, ReceiptsWrite, Status
 from quorate.core.takes import Receipt
-from quorate.node.peers.gather import Answers, ask
-from quorate.node.peers.steps import Wait
+from quorate.node.peers.gather import Answers
+from quorate.node.peers.steps import Wait, answers_until
 from quorate.node.serving.turns import are_majorities
 
 if TYPE_CHECKING:
@@ -46,25 +46,33 @@ class Receipts:
         write = partial(ReceiptsWrite, key=key, receipts=receipts)
         return are_stored(await self._ask(sides, write, timeout_ms, are_stored))
 
-    async def read(self, key: bytes, names: list[bytes], since_ms: float, sides: Sides) -> list[Receipt] | None:
-        """All that a majority of a side may have got since then. None: too few have answered. Raises `Forgotten`."""
+    async def read(
+        self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
+    ) -> list[Receipt] | None:
+        """All that a majority of a side may have got since then. None: too few have answered. Raises `Forgotten`.
+
+        `others`: any of these members may have formed a further side.
+        """
         coordinator = self._coordinator
+        groups = [(side, majority(len(side))) for side in sides]
+        groups.append((others, min([needed for _, needed in groups])))
+
+        def may_hide_a_receipt(is_silent: Callable[[int], bool]) -> bool:
+            return any(sum(map(is_silent, group)) >= needed for group, needed in groups)
 
         def is_complete(answers: Answers) -> bool:
-            knowing = {member for member, one in answers.items() if one.status == _OK}
-            return all(len(set(side) - knowing) < majority(len(side)) for side in sides)
+            return not may_hide_a_receipt(lambda member: member not in answers or answers[member].status != _OK)
 
         # A replica counts the age from when it gets the question, which is at most this much later.
-        way_ms = _ASK_MS + coordinator.peers.patience_ms([member for side in sides for member in side])
+        asked = [*sides, others]
+        way_ms = _ASK_MS + coordinator.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(coordinator.ports.clock.monotonic_ms() - since_ms + way_ms)
-        answers = await self._ask(
-            sides, partial(ReceiptsAsk, key=key, names=names, age_ms=age_ms), _ASK_MS, is_complete
-        )
+        question = partial(ReceiptsAsk, key=key, names=names, age_ms=age_ms)
+        answers = await self._ask(asked, question, _ASK_MS, is_complete)
         if is_complete(answers):
             return [receipt for one in answers.values() for receipt in one.receipts]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
-        lost += [member for side in sides for member in side if member not in coordinator.view.names]
-        if any(are_majorities([side], lost) for side in sides):
+        if may_hide_a_receipt(lambda member: member in lost or member not in coordinator.view.names):
             raise Forgotten
         return None
 
@@ -72,27 +80,9 @@ class Receipts:
         self, sides: Sides, question: Callable[[int], Message], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
         """Ask all members of `sides`, which may include this node, until their answers suffice."""
-        peers, members = self._coordinator.peers, list(dict.fromkeys([one for side in sides for one in side]))
-
-        def start(resume: Callable[[Answers], None]) -> None:
-            answers: Answers = {}
-            awaited = set(members)
-
-            def note(member: int, found: Answers) -> None:
-                if member in awaited:
-                    awaited.remove(member)
-                    answers.update(found)
-                    if not awaited or suffice(answers):
-                        awaited.clear()
-                        resume(answers)
-
-            for member in members:
-                if member == peers.own_number:
-                    self._answer(question(0), lambda reply: note(peers.own_number, {peers.own_number: reply}))
-                else:
-                    ask(peers, [member], question, timeout_ms, partial(note, member))
-
-        return Wait(start)
+        ports, peers = self._coordinator.ports, self._coordinator.peers
+        members = list(dict.fromkeys([one for side in sides for one in side]))
+        return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
 
     def _on_request(self, member: int, message: Message, age_ms: float) -> None:
         self._answer(message, partial(self._coordinator.peers.send, member))
@@ -111,8 +101,7 @@ class Receipts:
             storage.receipts.add(message.key, message.receipts)
             storage.commits.wait(False, on_stored, None)
         else:
-            since_ms, filling = coordinator.ports.clock.monotonic_ms() - message.age_ms, coordinator.filling
-            is_filling = int.from_bytes(message.key[:2], "big") in filling.partitions
-            knows = not is_filling and max(storage.receipts.complete_since_ms, filling.refilled_ms) < since_ms
+            since_ms = coordinator.ports.clock.monotonic_ms() - message.age_ms
+            knows = storage.receipts.complete_since_ms < since_ms
             found = storage.receipts.about(message.key, set(message.names), since_ms)
             reply(ReceiptsReply(number, _OK if knows else _NOT_READY, found))

@@ -65,6 +65,7 @@ class Takers:
         taker = Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
         self._open[taker] = None
         request, since_ms = replace(request, taker=taker), self._coordinator.ports.clock.monotonic_ms()
+        ring = self._coordinator.view.ring
 
         def close(result: PutResult | Failure) -> None:
             notice = self._open.pop(taker)
@@ -73,7 +74,7 @@ class Takers:
             elif notice is None:
                 reply(Failure("unavailable", _NO_NOTICE, result.missing) if result.kind == "unknown" else result)
             elif notice.take is not None and (result.kind == "unknown" or result.message == KEEPS_CHANGING.message):
-                run(self._settled(Doubt(self._coordinator, request, notice, since_ms), request, notice), reply)
+                run(self._settled(Doubt(self._coordinator, request, notice, since_ms, ring), request, notice), reply)
             else:
                 reply(_with_data(result, request, notice) if result.kind == "unknown" else result)
 

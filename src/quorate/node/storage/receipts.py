@@ -44,25 +44,41 @@ class ReceiptStore:
         self._rows: deque[_Row] = deque()
         self._by_key: dict[bytes, deque[_Row]] = {}
         self._size = self._last = 0
-        self._sweeps = False
+        self._sweeps = self._is_marked = False
         self.complete_since_ms = ports.clock.monotonic_ms()
         """Earlier receipts may be missing."""
 
-    def load(self) -> None:
-        """At the start of a node, from feature level 5. Raises `StorageError`."""
+    def load(self, is_new_member: bool) -> None:
+        """At the start of a node. A new member cannot have lost any. Raises `StorageError`."""
         engine, clock = self._ports.engine, self._ports.clock
-        complete = load_whole(engine, _COMPLETE_KEY)
-        if engine.report.may_have_lost_writes or engine.report.witness == Witness.DISAGREES:
-            complete = None
+        complete = found = load_whole(engine, _COMPLETE_KEY)
+        if is_new_member and engine.report.fresh:
+            complete = b"0"
+        elif engine.report.may_have_lost_writes or engine.report.witness != Witness.AGREES:
+            complete = None  # Without a witness, this may be an old copy of the store.
         for row, stored in list(engine.scan(Space.META, _PREFIX, _END)):
             self._last = int.from_bytes(row[len(_PREFIX) :], "big")
             document = opened(stored)
             complete = None if document is None else complete
             self._remember(*((b"", []) if document is None else _decode(document)))
-        if complete is None:
-            engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
-        else:
-            self.complete_since_ms -= max(0, clock.wall_ms() - int(complete))
+        if complete is not None:
+            self.complete_since_ms = clock.monotonic_ms() - max(0, clock.wall_ms() - int(complete))
+        if found is not None:
+            self._is_marked = complete == found
+            self.mark()
+
+    def mark(self) -> None:
+        """Store since when no receipt is missing. From feature level 5. Raises `StorageError`."""
+        if not self._is_marked:
+            self._ports.engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
+            self._is_marked = True
+
+    def distrust(self) -> None:
+        """The store was set back. Raises `StorageError`."""
+        self.complete_since_ms = self._ports.clock.monotonic_ms()
+        if self._is_marked:
+            self._is_marked = False
+            self.mark()
 
     def add(self, key: bytes, receipts: Sequence[Receipt]) -> None:
         """Written with the batch of this turn. `CommitQueue.wait` must follow."""
