@@ -14,6 +14,7 @@ from tests.releases.installed import CURRENT, Release
 from tests.releases.level_2_contents import Level2Contents
 from tests.releases.level_3_contents import Level3Contents
 from tests.releases.level_4_contents import Level4Contents
+from tests.releases.level_5_contents import Level5Contents
 
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
@@ -54,6 +55,7 @@ class Contents:
         level = nodes.level(release)
         self._level_2 = Level2Contents(nodes, release) if level >= 2 else None
         self._level_3 = Level3Contents(nodes, release) if level >= 3 else None
+        self._level_5 = Level5Contents(nodes, release) if level >= 5 else None
         self._level_4 = Level4Contents(nodes) if level >= 4 else None
 
     @staticmethod
@@ -96,6 +98,8 @@ class Contents:
             self._level_3.check(nodes, node)
         if self._level_4 is not None:
             self._level_4.check(nodes, node)
+        if self._level_5 is not None:
+            self._level_5.check(nodes, node)
 
     def check_backup(self, nodes: Deployment, folder: Path) -> None:
         """`nodes` are a new cluster, which stays empty."""
