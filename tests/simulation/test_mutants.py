@@ -35,7 +35,7 @@ from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst
 from tests.unit.node import test_node
 from tests.unit.node.healing import test_missed_collections
 from tests.unit.node.registers import test_registers
-from tests.unit.node.serving import test_refused_writes, test_sloppy_quorum
+from tests.unit.node.serving import test_doubts, test_refused_writes, test_sloppy_quorum
 
 pytestmark = pytest.mark.sources
 
@@ -81,6 +81,7 @@ STORIES: dict[str, Callable[[], None]] = {
     "a-dropped-lifetime-beats-a-later-one": lambda: (
         earlier_lifetime.test_the_later_change_wins_whatever_has_replaced_the_value("siblings", "DEL b:k", 4)
     ),
+    "a-take-in-doubt-ignores-receipts": lambda: test_doubts.test_receipts_survive_restarts("SPOP @", None),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,
     "a-fallback-counts-beside-its-home": test_sloppy_quorum.test_a_slow_home_and_its_fallback_count_as_one,
     "a-new-disk-is-filled-from-whoever-is-there": lambda: (

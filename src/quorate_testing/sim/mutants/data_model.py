@@ -17,7 +17,7 @@ from quorate.core.store import Failure
 from quorate.data.session import Session
 from quorate.node.healing import restoring
 from quorate.node.ring import bucket_changes, conversion
-from quorate.node.serving import cell_operation, coordinator, lifetime_operation, repeats
+from quorate.node.serving import cell_operation, coordinator, doubts, lifetime_operation, repeats
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.serving.moved_copies import MovedCopy
@@ -118,6 +118,18 @@ def appends_do_not_take_turns(patches: Patches) -> None:
 )
 def two_coordinators_append_at_once(patches: Patches) -> None:
     patches.replace(cell_operation, "takes_turn", lambda changes: False)
+
+
+@mutant(
+    "A pop or GETDEL that got no answer hands out its data without looking at the receipts of others.",
+    ("model",),
+    SimOptions(workload="mixed", features=("counter", "siblings", "reset", "race", "fault", "regions")),
+    "few seeds enable all the features that it needs",
+    unseen_because="the workload rarely leaves a GETDEL in doubt while another takes the same value; "
+    "tests/unit/node/serving/test_doubts.py aims its faults at takes, and finds it",
+)
+def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
+    patches.replace(doubts, "rivals_of", lambda taker, receipts: [])
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")

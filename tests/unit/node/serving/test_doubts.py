@@ -29,8 +29,8 @@ from quorate.core.messages import (
 from quorate.core.ports import Space
 from quorate.core.record import decode_record
 from quorate.core.takes import RECEIPTS_KEPT_MS
-from quorate.node.serving import doubts
 from quorate.node.storage import receipts
+from quorate_testing.sim.mutants.registry import planted
 from tests.regressions.test_pop_loses_its_element import TAKES, change_after_each_notice, faults_of, taken_in
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.node.serving.test_takes import AP, EU, US, Regions, on_key
@@ -474,8 +474,7 @@ def test_each_increment_is_drained_once_through_random_faults(layout: type[Clust
 
 
 @pytest.mark.sources
-def test_the_faults_show_a_missing_receipt(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doubts, "rivals_of", lambda *arguments: [])
-    with pytest.raises(AssertionError, match="Counter"):
-        for seed in SEEDS:
+def test_the_faults_show_a_missing_receipt() -> None:
+    with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
+        for seed in range(40):  # It ends at the first that shows the bug.
             assert_each_job_once(Cluster(), seed)
