@@ -27,6 +27,7 @@ from quorate.node.healing.late_writes import LateWrites
 from quorate.node.peers.steps import admission, answers, pause, run, survive
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.storage.bucket_ranges import first_bucket
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.transactions.recovery import Recovery
 
 log = logging.getLogger(__name__)
@@ -152,7 +153,7 @@ class DroppedBuckets:
         except DamagedRecord:
             storage.records.remove_damaged(key)
             return
-        if stored is not None and storage.records.remove(key, stored[0], _ignore, None):
+        if stored is not None and storage.records.remove(key, stored[0], no_waiter, None):
             self._ports.count("dropped_records_removed")
 
     async def _finish_transactions(self, key: bytes, stored: bytes) -> bool:
@@ -161,7 +162,3 @@ class DroppedBuckets:
         except (DamagedRecord, msgspec.DecodeError):
             return True  # If it has a mark that counts, so has another replica.
         return pending is None or await self._recovery.resolve_marked(key, pending.marks)
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

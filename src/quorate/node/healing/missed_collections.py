@@ -73,6 +73,7 @@ from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import admission, answers, pause, run, survive
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import HESITATION_MS
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
@@ -176,7 +177,7 @@ class MissedCollections:
         """A peer introduces itself. Raises `StorageError`."""
         self._rings[peer] = state.ring_version
         if self._ports.number == FOUNDER and not state.empty and self._storage.stamps.compare_alone(state.stamps):
-            self._storage.commits.wait(False, _ignore, None)
+            self._storage.commits.wait(False, no_waiter, None)
         self.meet(state.stamps)
 
     def meet(self, stamps: Mapping[int, Stamps]) -> None:
@@ -185,7 +186,7 @@ class MissedCollections:
         holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_home
         news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
         if news:
-            self._storage.commits.wait(False, _ignore, None)
+            self._storage.commits.wait(False, no_waiter, None)
         missed = [partition for partition in news if partition in self._storage.stamps.missed]
         if missed:
             self._due_ms = now_ms + (self._ports.options.collect_quiet_ms if self._has_met else 0)
@@ -242,7 +243,7 @@ class MissedCollections:
                 if self._missed_plan:
                     self._storage.commits.put_meta(PLAN_KEY, None)
                 self._missed_conversion = self._missed_plan = self._missed_freeing = False
-                self._storage.commits.wait(False, _ignore, None)
+                self._storage.commits.wait(False, no_waiter, None)
         except StorageError as error:
             log.error("old copies could not be looked for: %s", error)
 
@@ -264,7 +265,7 @@ class MissedCollections:
         for partition in done:
             self._storage.stamps.catch_up(partition)
         if done:
-            self._storage.commits.wait(False, _ignore, None)
+            self._storage.commits.wait(False, no_waiter, None)
         if done and not self._storage.stamps.missed:
             log.info("this store has caught up with all that was deleted and forgotten without it")
 
@@ -296,7 +297,7 @@ class MissedCollections:
             try:
                 digest, _, body = unpack(key, stored)
                 if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
-                    found[key, digest] = partial(self._storage.records.remove, key, digest, _ignore, None)
+                    found[key, digest] = partial(self._storage.records.remove, key, digest, no_waiter, None)
             except DamagedRecord:
                 self._storage.records.on_damaged(key)
             size_bytes += len(stored)
@@ -379,7 +380,3 @@ def _leaves_none(before: Mapping[bytes, BucketProperties], after: Mapping[bytes,
         before.get(name, before[DEFAULTS]).conflicts == "none" != after.get(name, after[DEFAULTS]).conflicts
         for name in {*before, *after}
     )
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

@@ -61,6 +61,7 @@ from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import admission, answers, pause, run, survive
 from quorate.node.ports import Ports
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView, Placement
 
@@ -282,7 +283,7 @@ class Sweep:
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
         """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""
         if bucket.last_write_wins and (last := resolve_last_write_wins(record)) is not record:
-            self._storage.records.merge(key, encode_record(last), True, bucket.synced, _ignore, None)
+            self._storage.records.merge(key, encode_record(last), True, bucket.synced, no_waiter, None)
             return False
         if bucket.serialised:  # A register goes only as a whole.
             return collected(record, horizon_ms) is None
@@ -425,7 +426,7 @@ class Sweep:
                 return
             given = not lacking or await self._give(lacking, key, digest)
             if given and self._are_enough(len(held), homes) and self._view.version == version:
-                self._storage.records.remove(key, digest, _ignore, None)
+                self._storage.records.remove(key, digest, no_waiter, None)
                 self._ports.count("strays_handed_over")
 
     async def _give(self, homes: list[int], key: bytes, digest: int) -> bool:
@@ -461,7 +462,3 @@ def _has_ballot(body: bytes) -> bool:
         return decode_register(body).ballot != NO_BALLOT
     except msgspec.DecodeError:
         return False
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

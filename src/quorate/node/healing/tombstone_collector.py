@@ -53,6 +53,7 @@ from quorate.node.peers.gather import Answers
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answers, pause, run, survive
 from quorate.node.ports import Ports
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.record_cache import Stored
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView
@@ -410,7 +411,7 @@ class TombstoneCollector:
             if whole and not bucket.serialised:
                 # A key that is named twice must not leave the hash tree twice.
                 for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
-                    remove(key, stored, _ignore, None)
+                    remove(key, stored, no_waiter, None)
                     done.append(place)
                 self._ports.count("records_collected", len(found))
                 self._ports.count("siblings_collected", len(found))
@@ -428,8 +429,8 @@ class TombstoneCollector:
             return False  # A register goes as a whole.
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
         if left is not None:
-            storage.records.replace_collected(key, stored[0], encode_record(left), _ignore, None)
-        elif (storage.registers if bucket.serialised else storage.records).remove(key, stored[0], _ignore, None):
+            storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
+        elif (storage.registers if bucket.serialised else storage.records).remove(key, stored[0], no_waiter, None):
             self._ports.count("records_collected")
         return True
 
@@ -463,7 +464,3 @@ def _confirmed(confirmations: Answers, member: int) -> frozenset[int]:
     """The places that `member` confirmed; none if it did not answer, or refused."""
     answer: CollectReply | None = confirmations.get(member)
     return frozenset(answer.places) if answer is not None and answer.status == Status.OK else frozenset()
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

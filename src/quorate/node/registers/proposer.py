@@ -57,6 +57,7 @@ from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse
 from quorate.node.serving.request_outcomes import RequestOutcomes
+from quorate.node.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -70,10 +71,6 @@ _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
-
-
-def _ignore(argument: Any, durable: bool) -> None:
-    pass
 
 
 def _is_deleted(value: RegisterValue, request: PutRequest) -> bool:
@@ -573,7 +570,7 @@ class RegisterOperation:
         # The others may have it before it is synced here.
         self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
         if synced:
-            self._registers.sync(key, self._on_own if votes else _ignore, number)
+            self._registers.sync(key, self._on_own if votes else no_waiter, number)
 
     # --- time, and other members ---
 

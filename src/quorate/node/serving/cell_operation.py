@@ -53,6 +53,7 @@ from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
 from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.records import Previous
 from quorate.node.view import BucketView, Placement
 
@@ -575,7 +576,7 @@ class CellOperation:
             if not get.placement.coordinates:
                 self._read_records.append(record_of_peer(body))
             elif get.answers.get(self._coordinator.ports.number) != get.digest or not get.merged:
-                records.merge(self._key, body, get.bucket.last_write_wins, False, _ignore, None)
+                records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
@@ -628,7 +629,3 @@ class CellOperation:
 
 def _claims_source(one: WaitingRequest) -> bool:
     return bool(one.request.changes[0].action == CLAIM_SOURCE)
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

@@ -29,6 +29,7 @@ from quorate.node.peers.steps import Wait, answer, pause, run
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.turns import ASK_AGAIN_MS, OVERTAKEN, Turn, are_majorities, no_majority_to_take, turn_sides
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.view import Placement
 
 if TYPE_CHECKING:
@@ -144,7 +145,7 @@ class FirstRegionTurn:
         coordinator = self._coordinator
         try:
             if body:
-                coordinator.storage.merge(self._key, body, coordinator.view.bucket_of(self._key), _ignore, None)
+                coordinator.storage.merge(self._key, body, coordinator.view.bucket_of(self._key), no_waiter, None)
         except StorageError:
             return False
         return True
@@ -276,7 +277,3 @@ def _has_taken(result: PutResult) -> bool:
 
 def _may_be_in_doubt(result: PutResult | Failure) -> bool:
     return isinstance(result, Failure) and result.kind not in ("caller", "wrong type")
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

@@ -37,6 +37,7 @@ from quorate.core.record import Record, encode_record
 from quorate.core.registers import is_being_written
 from quorate.core.store import Failure, GetRequest, GetResult, got
 from quorate.node.serving.request_outcomes import RequestOutcomes
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -57,10 +58,6 @@ class _Unreadable(Exception):
     def __init__(self, digest: int) -> None:
         super().__init__()
         self.digest = digest
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass
 
 
 def result_of(record: Record | None, key: bytes, now_ms: int) -> GetResult:
@@ -555,6 +552,6 @@ class GetOperation(GetTally):
                 coordinator.ports.transport.send(member, write)
             elif not coordinator.fence.reason:
                 try:
-                    coordinator.storage.merge(self.key, self.merged, self.bucket, _ignore, None)
+                    coordinator.storage.merge(self.key, self.merged, self.bucket, no_waiter, None)
                 except PagesMissing:
                     coordinator.ports.count("records_not_repaired")

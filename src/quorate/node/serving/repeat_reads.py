@@ -15,6 +15,7 @@ from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import Wait, run, together
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.repeats import is_repeat, is_within_call
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ async def _catch_up(
     try:
         for bodies, _ in found if coordinator.view.version == version else ():
             for body in bodies:
-                coordinator.storage.merge(key, body, bucket, _ignore, None)
+                coordinator.storage.merge(key, body, bucket, no_waiter, None)
     except (StorageError, PeerError) as error:
         return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store what the others hold: {error}")
     silent = [member for _, members in found for member in members]
@@ -116,7 +117,3 @@ def _read_far(
         ask(peers, asked, question, work_ms, on_answers)
 
     return Wait(start)
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass

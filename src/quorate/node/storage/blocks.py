@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
 
 from quorate.core.envelope import digest_of, pack
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.limits import EXCHANGE_RECORDS_MAX
 from quorate.core.record import record_of_peer
 from quorate.core.steps import Wait
+from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
@@ -86,7 +86,7 @@ class BlockMerge:
             note(key, {}, record)
             digest = digest_of(key, body)
             trees.update(key, digest)
-            commits.put(key, pack(digest, 0, body), False, _ignore, None)
+            commits.put(key, pack(digest, 0, body), False, no_waiter, None)
         return others
 
     def _held(self, keys: list[bytes]) -> list[bytes | None]:
@@ -96,7 +96,7 @@ class BlockMerge:
         bucket = self._view.bucket_of(key)
         self._synced = self._synced or bucket.synced or (bucket.serialised and self._storage.registers.syncs_copy(body))
         try:
-            self._storage.merge(key, body, bucket, _ignore, None)
+            self._storage.merge(key, body, bucket, no_waiter, None)
         except (PeerError, StorageError) as error:
             self.unreadable += isinstance(error, PeerError)
             log.error("a record of a peer could not be merged (key %r): %s", key, error)
@@ -107,7 +107,3 @@ class BlockMerge:
         """One wait covers all earlier batches too: after a failed batch, no later one succeeds."""
         self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
         self._storage.commits.flush()  # Now, so that it counts as part of this step.
-
-
-def _ignore(argument: Any, durable: bool) -> None:
-    pass

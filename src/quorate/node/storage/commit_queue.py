@@ -33,6 +33,10 @@ _NOT_QUEUED: Final = b""
 """Stands for "look into the engine": no stored bytes are empty, and None is a queued removal."""
 
 
+def no_waiter(argument: object, durable: bool) -> None:
+    """The callback of a write that nobody waits for."""
+
+
 class CommitQueue:
     """Writes of this turn, in front of one engine."""
 

@@ -20,7 +20,7 @@ from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES
 from quorate.core.ports import Clock, Engine, Space
 from quorate.core.record import Actor, Record, encode_record, record_of_peer
 from quorate.core.registers import Merge, joined
-from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.commit_queue import CommitQueue, no_waiter
 from quorate.node.storage.pages import PageStore
 
 log = logging.getLogger(__name__)
@@ -44,10 +44,6 @@ class _Kept(NamedTuple):
     hint: Hint
     record: Record
     """What is in its body."""
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass
 
 
 class HintStore:
@@ -81,7 +77,7 @@ class HintStore:
         body: bytes,
         flags: int,
         actor: int,
-        callback: Callable[[Any, bool], None] = _ignore,
+        callback: Callable[[Any, bool], None] = no_waiter,
         argument: Any = None,
         synced: bool | None = None,
     ) -> None:
@@ -122,7 +118,7 @@ class HintStore:
         if self._commits.get_hint(stored_key) != stored:
             return False
         self._add(split_hint_key(stored_key)[0], -1, -len(stored_key) - len(stored))
-        self._commits.put_hint(stored_key, None, False, _ignore, None)
+        self._commits.put_hint(stored_key, None, False, no_waiter, None)
         return True
 
     def all_delivered(self, home: int, before_ms: float) -> None:

@@ -14,7 +14,7 @@ import msgspec
 from quorate.core.errors import Overloaded
 from quorate.core.ports import Engine, Space
 from quorate.core.record_types import NO_BALLOT, Ballot
-from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.commit_queue import CommitQueue, no_waiter
 from quorate.node.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
@@ -24,10 +24,6 @@ PREFIX: Final = b"promise "
 REMOVED_KEY: Final = b"removed registers"
 PROMISES_MAX: Final = 65_536
 _END: Final = b"promise!"
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass
 
 
 class Promises:
@@ -63,7 +59,7 @@ class Promises:
         """No write that this promise was for can come any more."""
         del self.given[key]
         self._commits.put_meta(PREFIX + key, None)
-        self._commits.wait(False, _ignore, None)
+        self._commits.wait(False, no_waiter, None)
 
     def on_removed(self, ballot: Ballot) -> None:
         """A register with this ballot is removed in the same batch."""

@@ -13,7 +13,7 @@ from quorate.core.limits import RECEIPT_SPANS_MAX
 from quorate.core.ports import Space, Witness
 from quorate.core.takes import RECEIPTS_KEPT_MS, Receipt
 from quorate.node.ports import Ports
-from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.storage.commit_queue import CommitQueue, no_waiter
 from quorate.node.storage.documents import load_whole, opened, sealed
 
 _PREFIX: Final = b"receipts "
@@ -118,7 +118,7 @@ class ReceiptStore:
             if not self._rows or self._rows[0].since_ms > before_ms:
                 break
             self._drop_oldest()
-        self._commits.wait(False, _ignore, None)
+        self._commits.wait(False, no_waiter, None)
         self._sweeps = bool(self._rows)
         if self._sweeps:
             self._ports.scheduler.call_later(_SWEEP_MS, self._sweep)
@@ -139,7 +139,3 @@ class ReceiptStore:
 
 def _row_key(number: int) -> bytes:
     return _PREFIX + number.to_bytes(8, "big")
-
-
-def _ignore(argument: object, durable: bool) -> None:
-    pass
