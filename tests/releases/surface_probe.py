@@ -275,6 +275,8 @@ def metrics(page: str) -> Facts:
 NOT_OFFERED = re.compile(r"No such (command|option)|Got unexpected extra|Invalid value for '--workload'|--node.*,")
 """Errors of a release that lacks a command, a flag or a form of value."""
 BRIEFLY = "--seconds 0.1 --warm-up 0 --keys 8 --concurrency 2 --timeout-ms 20000"
+OPERATIONS = {"mixed": ("put", "get"), "a,e,f": ("read", "update", "read_modify_write")}
+"""The kinds that these workloads report."""
 COMMAND_LINES = (
     *("put B k v --ttl 900", "get B k", "get B k --node NODE,NODE --timeout-ms 20000", "get B absent", "get"),
     *("put B twice 1", "put B twice 2", "get B twice", "put B k v --w 9", "put B k v --context wrong"),
@@ -320,11 +322,21 @@ def programs(client_port: str, bucket: str) -> Facts:
         Path("rows.csv").write_text("id,size\nb,1\n")
         for line in COMMAND_LINES:
             words = shlex.split(line.replace("B", f"{bucket}-cli").replace("NODE", node))
-            yield from below(f"run / quorate {line}", command_line([*words, "--json"]))
+            yield from below(f"run / quorate {line}", until_complete([*words, "--json"]))
         if Path("run.json").exists():
             yield from below("run / result file", json_shape(json.loads(Path("run.json").read_text())))
     yield from below("call", python_calls(node, f"{bucket}-sync", asynchronous=False))
     yield from below("await", python_calls(node, f"{bucket}-async", asynchronous=True))
+
+
+def until_complete(arguments: list[str]) -> Facts:
+    """A benchmark chooses its operations at random. On a busy machine, a brief one may not get to every kind."""
+    kinds = [kind for word in arguments for kind in OPERATIONS.get(word, ())]
+    for _ in range(10):
+        facts = list(command_line(arguments))
+        if not facts or all(any(name.endswith(f"operations / {kind}") for name, _ in facts) for kind in kinds):
+            break
+    yield from facts
 
 
 def command_line(arguments: list[str]) -> Facts:
