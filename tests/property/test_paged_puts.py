@@ -132,7 +132,7 @@ def test_a_contested_put(history: list, missed: int, arrived: int, meanwhile: st
     merged = store.synced(key.key, key.versions[-1], sent)
     rival = Record(merged.clock, [*sent.siblings, *decode_record(key.put(sent, request)[1]).siblings], merged.cells)
     for flags, held in ((FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS, rival), (FLAG_REPLACES_ALL, merged)):
-        found, model = [told(flags, sent, one, b"", False, {}) for one in (held, key.plain(held))]
+        found, model = [told(flags, sent, one, b"", False, Record({}, [])) for one in (held, key.plain(held))]
         if found is None:
             assert model is None
             return

@@ -55,8 +55,8 @@ from quorate.core.causality.dotted_version_vectors import context_of, has_ended,
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
-from quorate.core.record import Context, Record, Sibling, VersionVector, decode_record
-from quorate.core.record_types import CONTEXT_MARKS_MAX
+from quorate.core.record import Context, Record, Sibling, VersionVector
+from quorate.core.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE
 from quorate.core.sums import marks_for, marks_in
 
 
@@ -83,22 +83,29 @@ Told = tuple[Context, bytes]
 """`Contested.others` and `.held`."""
 
 
-def told(
-    flags: int, own: Record, merged: Record, held: bytes, last_write_wins: bool, known: VersionVector
-) -> Told | None:
+def told(flags: int, own: Record, merged: Record, body: bytes, last_write_wins: bool, held: Record) -> Told | None:
     """What the writer of `own` has to hear from a node that has made `merged` of it and the record `held`, if anything.
 
-    `flags`: of the write. `known`: the clock of `held`.
+    `flags`: of the write. `body`: `held`, encoded.
     """
     if flags & FLAG_CHANGES_CELLS:
-        return None if merged is own else (context_of(merged), held)
+        return None if merged is own and not _drops_a_lifetime(own, held) else (context_of(merged), body)
     if flags & FLAG_KEEPS_CELLS:
         merged = Record(before_each(merged.cells, merged.clock), merged.siblings)
-    others = beside(own.siblings[0], merged, last_write_wins, known) if len(own.siblings) == 1 else None
+    others = beside(own.siblings[0], merged, last_write_wins, held.clock) if len(own.siblings) == 1 else None
     if others is None:
         return None
     operation = own.siblings[0].operation
     is_retry = operation in own.siblings[0].ended
-    if is_retry and has_names(merged.cells) and has_operation(decode_record(held), operation) is not None:
+    if is_retry and has_names(merged.cells) and has_operation(held, operation) is not None:
         others = replace(others, ended=latest_of((*others.ended, operation)))
     return others, b""
+
+
+def _drops_a_lifetime(own: Record, held: Record) -> bool:
+    """A change of a string's lifetime has no dot, so a writer that removes the string may have missed one."""
+    for sibling in held.siblings:
+        has_lifetime = sibling.kind >= LIFETIME_CHANGED or (sibling.expiry_ms > 0 and sibling.kind != TOMBSTONE)
+        if has_lifetime and sibling not in own.siblings:
+            return True
+    return False

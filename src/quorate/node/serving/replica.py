@@ -306,7 +306,7 @@ class Replica:
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
         merged = record if merged == record else merged
-        found = told(flags, record, merged, encode_record(held), last_write_wins, held.clock)
+        found = told(flags, record, merged, encode_record(held), last_write_wins, held)
         return None if found is None else contest_if_paged(key, merged, flags, found)
 
     def on_hinted_read(self, member: int, message: HintedRead, age_ms: float) -> None:

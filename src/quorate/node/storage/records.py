@@ -279,7 +279,7 @@ class RecordStore:
         if last_write_wins:
             merged = resolve_last_write_wins(merged)
         if contested is not None:
-            found = told(flags, theirs, merged, mine_body, last_write_wins, mine.clock)
+            found = told(flags, theirs, merged, mine_body, last_write_wins, mine)
             if found is not None:
                 callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))
         if merged is mine:
