@@ -11,6 +11,7 @@ from itertools import permutations
 
 import pytest
 
+from quorate_testing.sim.model import search
 from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, explain
 
@@ -410,3 +411,19 @@ def test_a_later_change_of_an_edit_beats_one_that_a_delete_has_dropped() -> None
         "2 9-10 eu: PEXPIREAT 1000 → 1",
     ]
     assert [end for end in (-1, 1000) if allowed("siblings", [*raced, f"3 20-21: PEXPIRETIME → {end}"])] == [1000]
+
+
+@pytest.mark.parametrize(("count", "is_allowed"), [(1, True), (3, False)])
+def test_a_change_from_none_is_explained_although_the_wide_search_gives_up(count, is_allowed, monkeypatch) -> None:
+    def operation(began: int, reply: int, *command: str) -> Operation:
+        times = {"began_us": 1000 * began, "ended_us": 1000 * began + 500, "clock": Moment(began, began + 1)}
+        return Operation((command,), [reply], round=1, conflicts=("none", "siblings"), ttls_ms={"key": 0}, **times)
+
+    genuine = search._Search.verdict
+
+    def verdict(self: search._Search) -> search.Verdict:
+        return genuine(self) if self._history[0].decided else search.Verdict(False, self._history[0])
+
+    monkeypatch.setattr(search._Search, "verdict", verdict)
+    history = [operation(1, 1, "SADD", "key", "a"), operation(2, count, "SCARD", "key")]
+    assert (explain(history).unexplained is None) == is_allowed

@@ -171,10 +171,18 @@ def explain(history: Sequence[Operation]) -> Verdict:
             if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
     if not verdict.complete:
-        return verdict
+        return Verdict(True) if _is_explained_before_conversions(parts) else verdict
     # These stages are rarely needed, and make the search much wider.
     wider = _Search(parts, all_stages=True).verdict()
     return wider if wider.unexplained is None else verdict
+
+
+def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
+    """A bucket may keep `conflicts=none` until the round of its change ends. That leaves far fewer choices."""
+    if all(one.decided or one.conflicts[0] != "none" for one in history):
+        return False
+    decided = [replace(one, conflicts=("none",)) if one.conflicts[0] == "none" else one for one in history]
+    return _Search(decided).verdict().unexplained is None
 
 
 def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
