@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import needs_serialised
 from quorate.core.cells import EXPIRY, has_names
-from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, Change, long_write_ms
+from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, long_write_ms
 from quorate.core.conversion import settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
@@ -89,9 +89,17 @@ def _nothing_done(error: CallerError | Overloaded | StorageError) -> Failure:
 
 def _changes_cells(request: GetRequest | PutRequest) -> bool:
     """Is it one of those that wait for each other in a bucket with conflicts?"""
-    if not isinstance(request, PutRequest) or request.delivery is not None or request.step is not None:
+    if not isinstance(request, PutRequest) or _is_for_register(request):
         return False
     return bool(request.changes) and not request.condition
+
+
+def _is_for_register(request: PutRequest) -> bool:
+    """True if it was made for a `conflicts=none` bucket, which may have become always writable since."""
+    if request.delivery is not None or request.step is not None:
+        return True
+    changes = request.changes  # `LifetimeOperation` changes a lifetime only if the key is present.
+    return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 
 
 def _size_of(changes: tuple[Change, ...]) -> int:
@@ -335,7 +343,7 @@ class Coordinator:
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
         if request.condition and not bucket.serialised and self.view.serves:
             refusal = Failure("caller", needs_serialised(request.bucket))
-        elif (request.delivery is not None or request.step is not None) and not bucket.serialised:
+        elif not bucket.serialised and _is_for_register(request):
             refusal = Failure("unavailable", WITH_CONFLICTS)
         if refusal is not None:
             reply(self.load.put_failed(refusal))

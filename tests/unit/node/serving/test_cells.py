@@ -175,7 +175,7 @@ def test_the_lifetime_that_a_bucket_gives_counts_from_the_last_write() -> None:
         cluster.world.run(6_000)
         assert change(cluster, 1 + turn % 3, add(b"%d" % turn)) == [2]
     assert len(held(cluster)) == 5
-    change(cluster, 1, Change(ASSIGN, EXPIRY, cluster.ports[1].wall_ms() + 7_000))
+    change(cluster, 1, Change(ASSIGN, EXPIRY, cluster.ports[1].wall_ms() + 7_000, IF_KEY_PRESENT))
     cluster.world.run(6_000)
     change(cluster, 2, add(b"late"))
     cluster.world.run(2_000)
