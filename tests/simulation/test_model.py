@@ -116,6 +116,15 @@ STORIES = {
         ["None"],
         ["'a'"],
     ),
+    "under last-write-wins, a put with a context can return too": (
+        "lww",
+        [
+            *("1 0-1: KV.GET @1 → []", "1 2-6: KV.PUT a CTX @1 → 'OK'", "1 3-5: DEL → 1"),
+            *("1 7-8: GET → 'a'", "1 9-10: DEL → 1", "1 11-12: GET"),
+        ],
+        ["None"],
+        ["'a'"],
+    ),
     "a put can return after an edit only until it is answered": (
         "siblings",
         ["1 1-5: SET a → 'OK'", "1 2-4: APPEND b → 2", "1 6-7: APPEND c → 2", "2 8-9: KV.GET"],

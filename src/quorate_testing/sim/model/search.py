@@ -217,9 +217,10 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
-    """Is it a put without a context, during which another write may have read and replaced its value?"""
+    """Is it a put that may have a second round, during which another write may have read and replaced its value?"""
     words = put.commands[0]
-    if put.decided or words[0] not in _PUTS or "CTX" in words or put.keeps_lifetime:
+    replaces_all = "CTX" not in words or "lww" in put.conflicts
+    if put.decided or words[0] not in _PUTS or not replaces_all or put.keeps_lifetime:
         return False
     if put.known and put.replies not in (["OK"], [1]):
         return False
