@@ -111,7 +111,8 @@ def test_the_report_counts_the_pairs_of_features_that_met(tmp_path) -> None:
 
 def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
     by_scenario = {"a-merge-revives-a-lost-proposal"}  # See `test_merge_revives_what_a_conversion_dropped`.
-    by_scenario.add("a-dropped-lifetime-beats-a-later-one")  # See `STORIES` in `test_mutants`.
+    # See `STORIES` in `test_mutants`.
+    by_scenario |= {"a-dropped-lifetime-beats-a-later-one", "a-take-in-doubt-ignores-receipts"}
     assert {*CAUGHT_BY, *by_scenario} == {name for name, one in mutants().items() if one.options.workload == "mixed"}
 
 
