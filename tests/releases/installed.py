@@ -38,6 +38,7 @@ RELEASES = [
     Release("a61d8466"),
     Release("6d0ffc43"),
     Release("34e1f704"),
+    Release("95e852c3"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
