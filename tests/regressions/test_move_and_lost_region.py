@@ -61,7 +61,7 @@ class LossyRegions(Regions):
         for node in [self.nodes[number] for number in region if number in self.nodes]:
             key = node.pages(bucket, name).key
             stored = node.storage.records.read(key)
-            found.append(stored is not None and result_of(register_of_peer(stored[2]), key, 0).found)
+            found.append(stored is not None and result_of(register_of_peer(stored[2]), key, 0, True).found)
         return 2 * sum(found) > len(found)
 
     def with_copy(self) -> list[tuple[int, ...]]:

@@ -16,6 +16,7 @@ from quorate.core.limits import (
     CELLS_MAX,
     COMMIT_MARKS_MAX,
     CONTENT_TYPE_BYTES_MAX,
+    CONTEXT_ENTRIES_MAX,
     ENDED_MAX,
     REGISTER_OPERATIONS_MAX,
 )
@@ -330,6 +331,9 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Operations that had ended there (`Sibling.ended`)."""
     marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """How much of each partial sum it has seen: a put with this context resets that much (`core.sums`)."""
+    shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
+    """The actors of the siblings that it has seen. The other events in `clock` had been replaced, so it does not cover
+    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

@@ -20,7 +20,7 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
     marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
     names = latest_of(tuple(map(name_of_put, siblings)))
-    return msgspec.msgpack.encode(Context(context.clock, ended=names, marks=marks))
+    return msgspec.msgpack.encode(Context(context.clock, ended=names, marks=marks, shown=context.shown))
 
 
 def of_cells(cells: Iterable[Cell]) -> bytes:
@@ -35,8 +35,8 @@ def of_cells(cells: Iterable[Cell]) -> bytes:
 def includes(context: Context, string: Sibling) -> bool:
     """True if the client has read `string`, or the first round of the same put (`name_of_put`)."""
     known = context.clock.get(string.actor, 0)
-    if context.marks:  # The read showed a sum in place of the string, so it does not name the put.
-        known = end_of_block(known)
+    if context.marks and (context.shown is None or string.actor in context.shown):
+        known = end_of_block(known)  # The read showed a sum in place of the string, so it does not name the put.
     return known >= string.counter or string.operation in context.ended
 
 

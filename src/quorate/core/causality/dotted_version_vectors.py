@@ -41,7 +41,7 @@ from quorate.core.causality.origins import (
 )
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
-from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, CONTEXT_ENTRIES_MAX, ENDED_MAX
 from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
     BY_BUCKET,
@@ -337,6 +337,45 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
     return Context(record.clock, time, key_hash, _ended_by(siblings) if siblings else ())
 
 
+def client_context(record: Record, key_hash: int) -> Context:
+    """`context_of` for a client of an always-writable bucket, which may write with it after a second round."""
+    siblings, clock = record.siblings, record.clock
+    if len(siblings) != 1 or record.cells:
+        return with_shown(context_of(record, key_hash), siblings)
+    only = siblings[0]
+    if len(clock) == 1:
+        return Context(clock, only.time, key_hash, only.ended)
+    return Context(clock, only.time, key_hash, only.ended, (), (only.actor,))
+
+
+def with_shown(context: Context, siblings: list[Sibling]) -> Context:
+    """`context` for a client that has seen `siblings`, and none of the other values in its clock."""
+    actors = {sibling.actor: None for sibling in siblings}
+    if len(actors) == len(context.clock) and actors.keys() == context.clock.keys():
+        return context
+    shown = tuple(actors)[:CONTEXT_ENTRIES_MAX]
+    return Context(context.clock, context.time, context.key_hash, context.ended, context.marks, shown)
+
+
+def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
+    """`seen` without the puts that stand in `record` as second rounds, and whose values its client has never seen.
+
+    A concurrent write had replaced their first rounds before the client read the key. `record` still covers those.
+    """
+    shown = seen.shown
+    if shown is None or record is None:
+        return seen
+    clock = seen.clock
+    for sibling in record.siblings:
+        actor = sibling.actor
+        known = clock.get(actor, 0)
+        if known < sibling.counter <= end_of_block(known) and actor not in shown:
+            clock = {**clock, actor: end_of_block(known) - BLOCK}
+            if not clock[actor]:
+                del clock[actor]
+    return seen if clock is seen.clock else replace(seen, clock=clock)
+
+
 def join_contexts(left: Context, right: Context) -> Context:
     """What someone has seen who has seen both, of one key."""
     ended = latest_of(left.ended + right.ended) if right.ended else left.ended
@@ -374,7 +413,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             clock[sibling.actor] = before
     if record.cells:
         clock = before_each(unseen_cells(record.cells, seen), clock)
-    return Context(clock, context_of(record).time, key_hash, _ended_by(shown))
+    return with_shown(Context(clock, context_of(record).time, key_hash, _ended_by(shown)), shown)
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.core import seen
 from quorate.core.causality.cell_events import CellEvent
-from quorate.core.causality.dotted_version_vectors import name_of_put
+from quorate.core.causality.dotted_version_vectors import name_of_put, with_shown
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import COUNTER, SET, SORTED_SET, amount_in, cells_of
 from quorate.core.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
@@ -59,7 +59,8 @@ class Takings:
         if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
             return self._moved_string(seen.decode(first.value))
         if first.action in (EXCHANGE, PATCH):
-            versions = seen.of_string(Context(self._clock, marks=tuple(marks_for(self._sums))), self._strings)
+            read = with_shown(Context(self._clock, marks=tuple(marks_for(self._sums))), self._strings)
+            versions = seen.of_string(read, self._strings)
             return Take(() if was_cleared else self._shown(), versions), False
         found = spans_removed(self._event, changes, outcomes) if self._rehearsed is None else self._rehearsed
         if first.action == REMOVE and (was_cleared or self._gone):

@@ -5,8 +5,9 @@ coordinator sends whole records, never single events. So comparing two histories
 
 Each put takes a block of numbers: its event has the first, and if it has to go on as a later event, that has the next
 (`core.quorum.second_round`). They are one write with one value, so a writer who has seen one of them replaces the other
-as well, if its coordinator holds that. A vector never covers a number that nobody has issued yet: an event may only be
-replaced by a later one, or three writes can replace each other in a circle, and nothing is left.
+as well, if its coordinator holds that. A vector also covers replaced events, whose values the writer has not seen
+(`Context.shown`). It never covers a number that nobody has issued yet: an event may only be replaced by a later one, or
+three writes can replace each other in a circle, and nothing is left.
 
 Invariants: counters are at least 1 (an unknown actor is simply absent, so that equal histories are equal dicts); a
 vector that is part of a record or a context is never changed in place, which lets `join` hand back one of its

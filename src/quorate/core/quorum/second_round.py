@@ -13,7 +13,8 @@ them so, the coordinator sends the put once more, before it answers the client (
   and be gone on some replicas; sent again with another time, it would be taken for overwritten there. The new event has
   the next number of the same put (`causality.version_vectors`), so that a writer who was shown the first one replaces
   this one as well, where its coordinator holds it. If that write and the new event do not meet, both stand. A put also
-  becomes a new event if it has more writes to name that end with it (`Sibling.ended`).
+  becomes a new event if it has more writes to name that end with it (`Sibling.ended`). A writer who has read the key
+  after a concurrent put replaced the first event has not seen the value, and leaves the new event (`Context.shown`).
 - *Nothing new*, if its event has been replaced here meanwhile, by something that is later than all that it was told of:
   what the put had to replace is marked as replaced. If that something is earlier, the put is done once more. So is
   a put that has lost by its time to a value that it has to replace, even if cells were changed since.

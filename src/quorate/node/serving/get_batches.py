@@ -44,7 +44,7 @@ class BatchedGet(Batched):
         return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
     def answer(self, coordinator: Coordinator, now_ms: int) -> None:
-        result = result_of(self.record, self.key, now_ms)
+        result = result_of(self.record, self.key, now_ms, False)
         coordinator.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 

@@ -20,10 +20,12 @@ from typing import TYPE_CHECKING, ClassVar, Final
 import msgspec
 
 from quorate.core.causality.dotted_version_vectors import (
+    client_context,
     context_of,
     live_siblings,
     resolve_last_write_wins,
     sync,
+    with_shown,
 )
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, PeerError, StorageError
@@ -60,11 +62,19 @@ class _Unreadable(Exception):
         self.digest = digest
 
 
-def result_of(record: Record | None, key: bytes, now_ms: int) -> GetResult:
-    """What a client sees of the record under the storage key `key`."""
-    if record is None or record.cells:
-        return got(record, key_hash(key), now_ms)
-    return GetResult(context_of(record, key_hash(key)), live_siblings(record, now_ms))  # As `got`, but compiled.
+def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
+    """What a client sees of the record under the storage key `key`.
+
+    A register has no second rounds, and clients compare its contexts, so these go without `Context.shown`.
+    """
+    name = key_hash(key)
+    if record is not None and not record.cells:  # As `got`, but compiled.
+        context = context_of(record, name) if serialised else client_context(record, name)
+        return GetResult(context, live_siblings(record, now_ms))
+    found = got(record, name, now_ms)
+    if record is None or serialised:
+        return found
+    return GetResult(with_shown(found.context, record.siblings), found.siblings, found.collection)
 
 
 def outcome_of(result: GetResult) -> str:
@@ -423,7 +433,7 @@ class GetOperation(GetTally):
             return DONE
         if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
             record = resolve_last_write_wins(record)
-        result = result_of(record, self.key, self.coordinator.ports.clock.wall_ms())
+        result = result_of(record, self.key, self.coordinator.ports.clock.wall_ms(), self.bucket.serialised)
         siblings, collection = result.siblings, result.collection
         if (
             not siblings

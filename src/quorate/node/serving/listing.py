@@ -41,7 +41,6 @@ from quorate.core.keyspace import (
     bucket_name,
     canonical_name,
     check_tag,
-    key_hash,
     slot_of_tag,
     split_listed_key,
     storage_key,
@@ -67,10 +66,10 @@ from quorate.core.messages import (
 )
 from quorate.core.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.core.record import decode_record
-from quorate.core.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest, got
+from quorate.core.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest
 from quorate.core.users import covers
 from quorate.node.peers.gather import Answers, GatherOperation
-from quorate.node.serving.get_operation import NO_ROOM
+from quorate.node.serving.get_operation import NO_ROOM, result_of
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.record_cache import Stored
 
@@ -388,9 +387,10 @@ class Listing:
         except (StorageError, msgspec.DecodeError):
             return None
         self._read_bytes += len(stored[2])
-        if coordinator.view.bucket(name).shows_one:
+        bucket = coordinator.view.bucket(name)
+        if bucket.shows_one:
             record = resolve_last_write_wins(record)
-        return got(record, key_hash(stored_key), coordinator.ports.clock.wall_ms())
+        return result_of(record, stored_key, coordinator.ports.clock.wall_ms(), bucket.serialised)
 
     def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.dotted_version_vectors import has_ended
+from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
 from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
@@ -59,7 +59,7 @@ def judge(
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
             return Failure("unknown", FORGOTTEN)
-        seen = {} if request.context is None else request.context.clock
+        seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
         result = PutResult(put_context(unread(record, seen), seen, None, key_hash(key)), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):

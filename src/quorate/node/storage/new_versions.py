@@ -21,6 +21,7 @@ from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
     as_blind,
+    client_context,
     context_of,
     has_ended,
     join_contexts,
@@ -31,6 +32,7 @@ from quorate.core.causality.dotted_version_vectors import (
     update,
     winner,
     with_all_attempts,
+    without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.version_vectors import descends, end_of_block
@@ -102,11 +104,11 @@ def _result_beside_others(
     return PutResult(put_context(new, replaced, own, name), count)
 
 
-def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+def _ended_before(record: Record, marker: int, request: PutRequest, seen: Context | None, name: int) -> Coordinated:
     """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
     if not request.repeated:
         raise CallerError(ENDED)
-    context = put_context(record, {} if request.context is None else request.context.clock, None, name)
+    context = put_context(record, {} if seen is None else seen.clock, None, name)
     return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
 
 
@@ -150,13 +152,15 @@ class NewVersions:
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
         name = key_hash(key)
-        if seen is not None and seen.key_hash != name and seen.key_hash:
-            raise CallerError(FOREIGN_CONTEXT)
+        if seen is not None:
+            if seen.key_hash != name and seen.key_hash:
+                raise CallerError(FOREIGN_CONTEXT)
+            seen = without_unseen_rounds(record, seen)
         replaces_all = seen is None or last_write_wins
         if operation and record is not None:
             done = done_before(record, request)
             if has_ended(record, operation):
-                return _ended_before(record, marker, request, name)
+                return _ended_before(record, marker, request, seen, name)
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
@@ -216,14 +220,15 @@ class NewVersions:
         Earlier attempts may be under way, and go on as new events. So the event that is acknowledged names the
         operation, for whoever replaces it to end them all.
         """
-        operation, seen = request.operation, request.context
+        operation = request.operation
+        seen = None if request.context is None else without_unseen_rounds(record, request.context)
         if request.repeated and operation not in done.ended:
             named = replace(done, ended=latest_of((*done.ended, operation)))
             event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.cells:
-            context = context_of(record, name)
+            context = client_context(record, name)
         else:
             context = put_context(record, {} if seen is None else seen.clock, done, name)
         return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, replaces_all
@@ -277,7 +282,7 @@ class NewVersions:
                 new.clock, new.siblings, with_marks(before, new.cells, context.marks, (actor, new.clock[actor]), time)
             )
         if len(new.siblings) == 1 and not new.cells:
-            return PutResult(context_of(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
+            return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
@@ -327,7 +332,7 @@ class NewVersions:
                 new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new)
-        seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells))
+        seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells), shown=(own.actor,))
         return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
