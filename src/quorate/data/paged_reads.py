@@ -23,7 +23,7 @@ from quorate.core.store import Collection, Failure, GetResult, KeysPage, KeyStor
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
-from quorate.data.typed_values import as_sibling, as_typed_put
+from quorate.data.typed_values import as_sibling
 
 T = TypeVar("T")
 
@@ -183,13 +183,6 @@ async def get_whole(session: Session, key: Key) -> GetResult:
 async def put(session: Session, request: PutRequest) -> PutResult:
     """A put whose refusal has the whole value that the key holds."""
     return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
-
-
-async def put_typed(session: Session, request: PutRequest) -> PutResult:
-    """Replace all that the key holds by the typed value in `request`."""
-    # A node that does not serve cannot tell, and refuses the put as unavailable.
-    is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
-    return await session.put(await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register)))
 
 
 async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:

@@ -18,6 +18,7 @@ from quorate import __version__
 from quorate.core import messages
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import CallerError, PeerError, StorageError
+from quorate.core.key_history import HistoryBounds
 from quorate.core.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
@@ -285,6 +286,11 @@ class Node:
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
         return begin_move(self.coordinator, source, target)
+
+    def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
+        far, options = self.coordinator.place(self.view.bucket(bucket), bucket, key)[1].far, self.ports.options
+        reaches_all = all(any(map(self.peers.usable, homes)) for homes in far)
+        return HistoryBounds(options.grace_ms, options.clock_skew_max_ms, reaches_all)
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]

@@ -22,10 +22,11 @@ from quorate.api.http.siblings import answer
 from quorate.core.causality.context import encode_context
 from quorate.core.record import Context
 from quorate.core.store import PutRequest, PutResult
-from quorate.data import paged_reads, slices
+from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import BUCKET
-from quorate.data.typed_values import as_typed_put, is_typed
+from quorate.data.session import Session
+from quorate.data.typed_values import is_typed
 
 _NO_BODY_MAX = 64 * 1024
 
@@ -50,17 +51,19 @@ async def delete_value(call: Call) -> web.StreamResponse:
     return await _put(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
 
 
+async def _put_typed(session: Session, request: PutRequest) -> PutResult:
+    result = await typed_puts.put(session, request)
+    return await paged_reads.with_whole_before(session, (request.bucket, request.key), result)
+
+
 async def _put(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
     typed = is_typed(request.content_type)
 
     async def write(condition: int, context: Context | None) -> PutResult:
         put = replace(request, condition=condition, context=context)
-        if typed:
-            steps = as_typed_put(put, call.server.clock.wall_ms(), call.has_conditions or not call.store.serves)
-            put = await call.perform(lambda session: slices.stepped(session, steps))
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
-        return await call.perform(lambda session: paged_reads.put(session, put))
+        return await call.perform(lambda session: (_put_typed if typed else paged_reads.put)(session, put))
 
     if conditional:
         result = await write_if_met(call, write)

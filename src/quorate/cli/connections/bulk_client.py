@@ -92,6 +92,14 @@ class BucketSink:
         reply: bytes = await self._calls.execute(self._directed(command), self._bucket, None)
         return reply.decode("ascii")
 
+    async def begins_with(self, key: bytes, value: Value) -> bool:
+        """See `importer.Sink`."""
+        part = await self._calls.execute(_command(b"KV.GETPART", self._bucket, key, list), self._bucket, None)
+        if not part or part[1] != value.content_type.encode():
+            return False
+        # The two parts may end at different members.
+        return all(ours == stored for ours, stored in zip(_members(value.data), _members(part[0]), strict=False))
+
     async def values(self, key: bytes) -> list[bytes]:
         """The values that `key` holds; an empty one stands for a very large collection. Raises `QuorateError`."""
         command = self._directed(commands.get_command(self._bucket, key, None))
@@ -108,3 +116,11 @@ class BucketSink:
             count, rest = command.head[1:].split(b"\r\n", 1)
             command.head = b"*%d\r\n%b%b" % (int(count) + 2, rest, option(b"STAGED", b"%d" % self._staged))
         return command
+
+
+def _members(document: bytes) -> list[Any]:
+    """Of a typed value, in order. A stream's are its entries."""
+    found = json.loads(document)
+    if isinstance(found, dict) and isinstance(found.get("entries"), list):
+        found = found["entries"]
+    return list(found.items() if isinstance(found, dict) else found)

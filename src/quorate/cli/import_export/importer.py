@@ -17,6 +17,7 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -57,6 +58,10 @@ class Sink(Protocol):
 
         Raises `QuorateError`.
         """
+        ...
+
+    async def begins_with(self, key: bytes, value: Value) -> bool:
+        """True if `key` holds a collection whose first members are those of `value`. Raises `QuorateError`."""
         ...
 
 
@@ -140,7 +145,7 @@ class Importer:
                 if row.values[0].members_before:
                     parts.append(row)
                     continue
-                error = await self._try(row, rejected)
+                error = await self._try(row, rejected, bool(parts))
                 if error is None:
                     break
                 rejected += [_rejected(part, "an earlier part of this collection was rejected") for part in parts]
@@ -150,15 +155,23 @@ class Importer:
             for part in reversed(parts):
                 await self._try(part, rejected)
 
-    async def _try(self, row: Row, rejected: list[Rejected]) -> Exception | None:
+    async def _try(self, row: Row, rejected: list[Rejected], is_continued: bool = False) -> Exception | None:
         try:
-            await self._put(row)
+            await (self._put_first_part(row) if is_continued else self._put(row))
         except Forbidden:
             raise  # It holds for all rows.
         except (CallerError, _InDoubt) as error:
             rejected.append(_rejected(row, str(error)))
             return error
         return None
+
+    async def _put_first_part(self, row: Row) -> None:
+        """The cluster does not recognise this row once an earlier run has added the parts that continue it."""
+        try:
+            await self._put(row)
+        except _InDoubt:
+            if not await self._patience.call(partial(self._sink.begins_with, row.key, row.values[0])):
+                raise
 
     async def _put(self, row: Row) -> None:
         now_ms = time.time() * 1000

@@ -41,7 +41,7 @@ from quorate.core.operations import AGE_ASSUMED
 from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
-from quorate.data import paged_reads
+from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
@@ -195,7 +195,7 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
     pending.hold(len(request.value))
     session = session_for(pending)
     session.store = connection.store
-    session.run(paged_reads.put_typed(session, request), pending.on_result)
+    session.run(typed_puts.put(session, request), pending.on_result)
 
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:

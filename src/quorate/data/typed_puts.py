@@ -1,0 +1,136 @@
+"""Puts of a whole collection (`typed_values`), and their marked retries.
+
+Cells store no operation id, so a record cannot show that an earlier attempt was applied. Applying the put again would
+undo every write since. So a retry reads the key first, and is applied only if it can undo nothing:
+
+- The key's latest write is older than the first attempt, by more than clocks may differ.
+- The key holds exactly this value, with the lifetime that an attempt would have given it.
+- In an always-writable bucket, the call that sent the first attempt has not returned. Every write since is concurrent
+  with the put, as for strings (`node.serving.repeats`).
+
+Otherwise the outcome is unknown.
+"""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from quorate.core.buckets import majority
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.changes import IF_UNCHANGED
+from quorate.core.errors import CallerError
+from quorate.core.key_history import KeyHistory
+from quorate.core.keyspace import bucket_name
+from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of
+from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
+from quorate.data import paged_reads, slices
+from quorate.data.failures import Failed
+from quorate.data.session import Session
+from quorate.data.typed_values import as_sibling, as_typed_put
+
+_CALL_MS_MIN: Final = 2_000
+"""A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
+_EXPIRY_SLACK_MS: Final = 5_000
+"""A ttl is rounded to seconds, and counts from the arrival of its attempt."""
+_CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
+_RACED: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
+
+
+async def put(session: Session, request: PutRequest) -> PutResult:
+    """Replace all that the key holds by the typed value in `request`."""
+    # A node that does not serve cannot tell, and refuses the put as unavailable.
+    is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
+    write = await _as_changes(session, request, session.now_ms(), is_register)
+    if not _may_undo_writes(request, is_register):
+        return await session.put(write)
+    found = await _read(session, request)
+    if not _is_untouched(session, request, found, is_register):
+        began_ms = _start_of_lifetime(session, request, found)
+        if began_ms is None or not await _holds(session, found, write):
+            raise Failed(Failure("unknown", FORGOTTEN))
+        write = await _as_changes(session, request, began_ms, is_register)
+    if is_register:
+        write = replace(write, condition=IF_UNCHANGED, context=found.context)
+    result = await session.put(write)
+    if not result.done:
+        raise Failed(Failure("unknown", _RACED))
+    return result
+
+
+async def _as_changes(session: Session, request: PutRequest, now_ms: int, is_register: bool) -> PutRequest:
+    return await slices.stepped(session, as_typed_put(request, now_ms, is_register))
+
+
+def _may_undo_writes(request: PutRequest, is_register: bool) -> bool:
+    if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
+        return False
+    if request.age_ms >= AGE_ASSUMED or bucket_name(request.bucket) != request.bucket:
+        return False  # That client marks first attempts too, and only a load writes a staged bucket generation.
+    return is_register or age_of(request) > max(_CALL_MS_MIN, 2 * request.timeout_ms)
+
+
+async def _read(session: Session, request: PutRequest) -> GetResult:
+    properties = session.store.bucket_properties(request.bucket)
+    try:
+        return await session.get((request.bucket, request.key), max(properties.r_before_write, majority(properties.n)))
+    except Failed as error:
+        message = f"an earlier attempt may have been done, and the key cannot be read: {error.failure.message}"
+        raise Failed(replace(error.failure, kind="unknown", message=message)) from None
+
+
+def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_register: bool) -> bool:
+    """True if nothing has written the key since the first attempt. Raises `Failed` if only a later retry can tell."""
+    bounds = cast(KeyHistory, session.database.store).history_bounds(request.bucket, request.key)
+    if not is_register and not bounds.reaches_all_regions:
+        raise Failed(Failure("unknown", _CUT_OFF))
+    if request.age_ms >= bounds.grace_ms:
+        return False
+    if not found.context.clock:
+        return True
+    # Feature level 1 stores no time for the removal of cells.
+    written_ms = found.context.time >> LOGICAL_BITS
+    has_times = session.store.transactions() is not None
+    return has_times and written_ms + bounds.skew_ms < session.now_ms() - age_of(request)
+
+
+def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) -> int | None:
+    """The time at which an attempt must have run to give the key its lifetime. None: no attempt gave it."""
+    now_ms = session.now_ms()
+    if found.collection is None:
+        return now_ms
+    expiry_ms = found.collection.expiry_ms
+    if request.ttl_ms < 0:
+        return now_ms if found.own_expiry_ms < 0 else None
+    if not request.ttl_ms or not expiry_ms:
+        return now_ms if request.ttl_ms == expiry_ms else None
+    began_ms = expiry_ms - request.ttl_ms
+    return began_ms if -_EXPIRY_SLACK_MS <= now_ms - began_ms <= age_of(request) + _EXPIRY_SLACK_MS else None
+
+
+async def _holds(session: Session, found: GetResult, write: PutRequest) -> bool:
+    """True if the key has exactly the members that `write` assigns."""
+    if found.collection is None:
+        return not found.found and len(write.changes) == 1
+    key = (write.bucket, write.key)
+    try:
+        collection = (await paged_reads.as_one_value(session, key, found)).collection
+        if collection is None:
+            return False
+        value = await slices.stepped(session, as_sibling(collection))
+        stored = await _as_changes(session, PutRequest(*key, value.value, value.content_type), 0, True)
+    except CallerError:
+        return False  # It is too large for one write.
+    return await _members(session, stored) == await _members(session, write)
+
+
+async def _members(session: Session, write: PutRequest) -> dict[bytes, object]:
+    """Name → value of the cells that `write` assigns, without its lifetime."""
+    kind, members = write.changes[0].name, dict[bytes, object]()
+    await slices.converted(
+        session,
+        list(write.changes[1:]),
+        lambda part: members.update({one.name: one.value for one in part if one.name[:1] == kind}),
+    )
+    return members

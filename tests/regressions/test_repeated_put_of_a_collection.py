@@ -1,0 +1,129 @@
+"""A put of a whole collection ignored its operation id. A retry or a resumed import undid every write since."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.import_export import importer
+from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.rows import open_rows
+from quorate.core.cells import HASH
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
+from quorate.core.operations import FORGOTTEN
+from quorate.data.typed_values import MEDIA_TYPES
+from tests.regressions.test_resumed_import_undoes_later_writes import Calls, Killed
+from tests.unit.node.serving import test_resets_and_lifetimes
+
+KINDS = ["siblings", "lww", "none"]
+DOCUMENTS = {
+    "hash": '{"f":"100","a":1}',
+    "set": '["f","a"]',
+    "sorted-set": '{"f":100,"a":1.5}',
+    "list": '["f","a"]',
+    "stream": '{"entries":[["1-0",["f","a"]]]}',
+}
+
+
+class Cluster(test_resets_and_lifetimes.Cluster):
+    def attempt(self, kind: str, age_ms: int = 0, options: str = "") -> Any:
+        """The first attempt, or a retry with this age."""
+        limit = f"TIMEOUT 1000@{self.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
+        line = f"KV.PUT b:k {DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+        return self.call(self.fallback if age_ms else self.first, line)
+
+    def held(self) -> list[tuple[bytes, int]]:
+        return [(one[0], one[3]) for one in self.call(self.second, "KV.GET b:k")[1]]
+
+
+@pytest.mark.parametrize(
+    ("conflicts", "kind", "later"),
+    [
+        *[(one, "hash", later) for one in KINDS for later in ("HINCRBY b:k f 5", "DEL b:k", "EXPIRE b:k 100")],
+        ("siblings", "set", "SREM b:k f a"),
+        ("lww", "sorted-set", "ZREM b:k f"),
+        ("siblings", "hash", "SET b:k text"),
+        ("none", "list", "LPOP b:k"),
+        ("none", "list", "LPOP b:k 2"),
+        ("none", "set", "RENAME b:k b:other"),
+        ("none", "set", "PEXPIRE b:k 100"),
+        ("none", "stream", "XADD b:k 2-0 g b"),
+    ],
+)
+@pytest.mark.parametrize("age_ms", [3_000, 2 * CLOCK_SKEW_MAX_MS])
+def test_a_retry_leaves_later_writes_alone(conflicts: str, kind: str, later: str, age_ms: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    assert isinstance(cluster.attempt(kind), bytes)
+    cluster.call(cluster.second, f"{later}; wait 3000; PING")
+    before = cluster.held()
+    assert FORGOTTEN in str(cluster.attempt(kind, age_ms))
+    assert cluster.held() == before
+
+
+def test_a_register_is_not_put_twice_within_one_call() -> None:
+    cluster = Cluster("conflicts=none")
+    cluster.attempt("list")
+    assert cluster.call(cluster.second, "LPOP b:k") == b"f"
+    assert FORGOTTEN in str(cluster.attempt("list", 100))
+    assert cluster.call(cluster.second, "LRANGE b:k 0 -1") == [b"a"]
+
+
+@pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
+@pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100"])
+def test_a_retry_is_done_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.attempt(kind, 0, options)
+    cluster.world.run(3_000)
+    before = cluster.held()
+    assert isinstance(cluster.attempt(kind, 3_100, options), bytes)
+    assert cluster.held() == before
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("earlier", ["PING", f"HSET b:k old 1; wait {CLOCK_SKEW_MAX_MS + 4_000}; PING"])
+def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, earlier: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.second, earlier)
+    assert FORGOTTEN in str(cluster.attempt("hash", GRACE_DEFAULT_MS + 100_000_000))
+    assert isinstance(cluster.attempt("hash", 3_000), bytes)
+    assert cluster.call(cluster.second, "HKEYS b:k") == [b"a", b"f"]
+
+
+def run_import(folder: Path, calls: Calls) -> Progress:
+    def line(key: bytes, fields: str, before: int = 0) -> bytes:
+        return write_line(key, [Value(json.dumps(dict.fromkeys(fields, "1")).encode(), MEDIA_TYPES[HASH], 0, before)])
+
+    body = b"".join([line(key, "f") for key in (b"changed", b"deleted", b"untouched")])
+    body += line(b"large", "ab") + line(b"large", "cd", 2) + line(b"large", "e", 4) + line(b"unsent", "f")
+    journal = Journal.open(
+        folder / "journal", folder / "rejects", Progress("b", None, fingerprint(io.BytesIO(body)), 0, 0)
+    )
+    sink = BucketSink(cast(ClusterAccess, SimpleNamespace(calls=calls)), b"b")
+    rows = open_rows(Path("f.jsonl"), io.BytesIO(body), None)
+    asyncio.run(importer.Importer(rows, sink, journal, Patience(), concurrency=1).run())
+    return journal.progress
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_resumed_import_keeps_later_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    with pytest.raises(Killed):
+        run_import(tmp_path, Calls(cluster, last=5))
+    cluster.call(1, "HINCRBY b:changed f 5; DEL b:deleted; wait 3000; PING")
+
+    progress = run_import(tmp_path, Calls(cluster))
+
+    keys = ("changed", "deleted", "untouched", "unsent")
+    assert [cluster.call(1, f"HGET b:{key} f") for key in keys] == [b"6", None, b"1", b"1"]
+    assert cluster.call(1, "HLEN b:large") == 5
+    assert (progress.imported, progress.rejected) == (5, 2)
