@@ -46,6 +46,8 @@ class Event:
     expiry_ms: int = NEVER
     """Of the key after it, as its replica saw that."""
     sets_lifetime: bool = False
+    spares: frozenset[Event] = frozenset()
+    """Of a take: the increments that it has not handed out. It may leave them, if they have only expired."""
 
 
 Known = frozenset[Event]
@@ -137,8 +139,10 @@ class History:
             change = rng.choice([Change(EXCHANGE, b"", b"0"), Change(EXCHANGE, b""), Change(CLEAR, b"")])
         else:
             change = rng.choice([Change(ASSIGN, name, b"0"), Change(REMOVE, name), Change(CLEAR, b"")])
+        read, is_take = totals(replica.read(self.now_ms)), change == Change(EXCHANGE, b"")
+        spares = frozenset(one for one in replica.known if is_take and one.amount and not times_counted(one, read))
         if replica.write(self.now_ms, change):
-            self.note(replica, resets=(name,) if change.name else self.names)
+            self.note(replica, resets=(name,) if change.name else self.names, spares=spares)
 
     def step(self) -> Replica:
         rng, replica = self.rng, self.rng.choice(self.replicas)
@@ -165,7 +169,7 @@ def times_counted(event: Event, read: dict[bytes, int]) -> int:
 
 
 def is_reset(event: Event, known: Known) -> bool:
-    return any(event in later.past and event.name in later.resets for later in known)
+    return any(event in later.past and event.name in later.resets and event not in later.spares for later in known)
 
 
 def assert_merges_alike(records: list[Record]) -> None:

@@ -437,11 +437,28 @@ class CellWrite:
     def _exchange(self, change: Change) -> bytes | None:
         strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
         self.event.taken += map(name_of_put, self._siblings[-1:])
-        self._clear()
-        if change.value is not None:
+        if change.value is None:
+            self._clear_taken()
+        else:
             assert isinstance(change.value, bytes)
+            self._clear()
             self._write_string(change.value)
         return strings[-1].value if strings else None
+
+    def _clear_taken(self) -> None:
+        """Remove the string or counter that a client takes. Expired values stay: no client has got them, and the other
+        side of a partition may have prolonged them."""
+        event, sums = self.event, self._at(read.COUNTER)
+        if not event.merges or event.cleared or len(self._now()) > len(sums):
+            self._clear()
+        elif not self._siblings and not sums:
+            return
+        elif not event.found.expired:
+            self._clear()
+        else:
+            event.seen_marks += marks_for(sums)
+            event.remove_strings([one.dot for one in self._siblings])
+            self._siblings, self._written[read.COUNTER], self._shown, self.changed = [], [], None, True
 
     def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
         event, clock = self.event, context.clock
@@ -465,7 +482,8 @@ class CellWrite:
         self._written[name] = kept if self._counted(kept) else []
         self._shown = None
         self.changed = True
-        if name == read.COUNTER and not self._siblings and not read.has_names(self._now()):
+        is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
+        if is_empty and not (event.merges and event.found.expired):  # As in `_clear_taken`.
             self._clear()
         return 1
 

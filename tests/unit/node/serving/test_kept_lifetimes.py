@@ -211,3 +211,24 @@ def test_a_peer_cannot_forward_a_malformed_edit() -> None:
         patch(0, b"v", 1 << 40),
     ]
     assert not any(map(are_possible, [*wrong, (Change(PATCH, b"c", b"v"), KEEP)]))
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
+def test_a_take_after_the_expiry_spares_a_value_that_was_prolonged_elsewhere(conflicts: str, change: str) -> None:
+    counter, members = "INCRBY @ 50; EXPIRE @ 2", " ".join(map(str, range(2_000)))
+    expected = {
+        ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",
+        (counter, "GETDEL @", "GET @"): b"50",
+        (counter, "INCR @; GETDEL @", "GET @"): b"50",
+        (counter, "INCR @; RENAME @ @x", "GET @"): b"50",
+        (counter, "INCR @; GETDEL @; INCRBY @ 7; GETDEL @; GETDEL @", "GET @"): b"50",
+        (f"SET @ 100; {counter}", "INCR @; GETDEL @", "GET @"): b"150",
+        (f"SET @ 100; {counter}", "INCR @; RENAME @ @x", "GET @"): b"150",
+        ("HSET @ f v; EXPIRE @ 2", "GETDEL @", "HGET @ f"): b"v",
+        (f"SADD @ {members}; EXPIRE @ 2", "INCR @; GETDEL @", "SCARD @"): 2_000,
+    }
+    cluster = Cluster(f"conflicts={conflicts}")
+    apart(cluster, [(creation, change, take) for creation, take, _ in expected], wait_ms=2_500)
+    found = {case: cluster.call(cluster.second, on_key(number, case[2])) for number, case in enumerate(expected)}
+    assert list(found.values()) == list(expected.values()) if change == "PERSIST @" else not any(found.values())
