@@ -259,6 +259,25 @@ def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(con
     assert not allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_an_unanswered_rename_of_registers_is_whole_or_absent(conflicts: str) -> None:
+    moved = ["1 1-2: SET a → 'OK'", "2 3-4: RENAME twin → ?", "3 5-6: twin GET → 'a'"]
+    assert allowed(conflicts, [*moved, "3 7-8: GET → None"])
+    assert allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
+
+
+def test_an_increment_replaces_no_sibling() -> None:
+    before = ["1 0-1: KV.GET @1 → []", "1 1-2: SET 1 → 'OK'", "1 3-4: KV.PUT 5 CTX @1 → 'OK'", "2 5-6: INCRBY 1 → 6"]
+    assert allowed("siblings", [*before, "3 7-8: KV.GET → [('1', '', 0), ('6', 'application/json', 0)]"])
+    assert not allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
+
+
+def test_a_getdel_that_finds_nothing_removes_nothing() -> None:
+    before = ["1 1-1: SET a PX 100 → 'OK'", "2 50-51 eu: PERSIST → 1", "2 150-151 us: GETDEL → None"]
+    assert allowed("siblings", [*before, "3 200-201: GET → 'a'"])
+    assert not allowed("siblings", [*before, "3 200-201: GET → None"])
+
+
 def test_a_rename_that_uncovers_a_hidden_value_restarts_only_the_buckets_ttl() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"

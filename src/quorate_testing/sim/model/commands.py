@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model.facts import (
@@ -117,7 +117,9 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
             return old
         case ["GETDEL"]:
             old = key.get(STRING)
-            if old is not None or key.choose.maybe():
+            if old is not None:
+                _remove_taken(key)
+            elif not step.binds_lifetime and key.choose.maybe():
                 key.clear()
             return old
         case ["APPEND", more]:
@@ -264,8 +266,8 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
                 raise Refused("ERR")  # The twin's bucket cannot hold siblings.
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
-            if step.unfinished and key.choose.maybe():
-                return None  # Two keys do not change atomically yet, but the value is never lost.
+            if step.unfinished and not step.is_transaction and key.choose.maybe():
+                return None  # It has written the target, and not removed the source.
             if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
                 return "OK"  # The source expired before its removal. A node with a slower clock still shows it.
             _remove_moved(key)
@@ -280,7 +282,15 @@ def _remove_moved(key: Key) -> None:
             key.remove(key.type, name)
         key.changed()
     else:
-        key.clear(lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
+        _remove_taken(key, lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
+
+
+def _remove_taken(key: Key, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
+    """An expired generation may stay, for the case that a concurrent write has prolonged it."""
+    expired = [fact for fact in key.all if fact not in key.live]
+    spared = expired if not all(is_text(fact) or fact.type == LIFETIME for fact in expired) else []
+    spared = spared if spared and key.choose.maybe() else []
+    key.clear(lambda fact: fact not in spared and covered(fact))
 
 
 def _copy(step: Step, source: Key, target: Key) -> bool:
@@ -361,8 +371,6 @@ def _rows(step: Step, key: Key) -> list[Row]:
         return [Row(*key.string(), ends)]
     if len(siblings) == len(key.facts()):
         return [Row(fact.value, fact.content_type, ends) for fact in siblings]
-    if key.choose.maybe():
-        return [Row(*key.string(), ends)]  # An increment is a write without a context: it may replace the others.
     latest = key.choose.one_of(siblings)
     others = [fact for fact in siblings if fact is not latest]
     key.live = [fact for fact in key.live if fact not in others]

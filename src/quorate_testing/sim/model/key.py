@@ -45,6 +45,8 @@ class Step:
     """No other write is concurrent, so what has expired is gone for good."""
     unfinished: bool
     """Its outcome is unknown."""
+    is_transaction: bool
+    """It changes all its keys or none."""
     inherits: bool
     """A value that keeps the key's lifetime must get the concurrent changes of it."""
     binds_lifetime: bool

@@ -495,6 +495,7 @@ class _Search:
             ttls_ms=operation.ttls_ms,
             alone=alone and operation.round not in self._contexts,
             unfinished=not operation.known,
+            is_transaction=operation.decided and operation.edits_in_one_step,
             inherits=bool(self._inherit >> number & 1),
             binds_lifetime=operation.lifetimes_in_one_step and "none" not in operation.conflicts,
             is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_lifetime,
