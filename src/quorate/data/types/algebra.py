@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from quorate.core.record_types import Cells
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
+from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells
 
 V = TypeVar("V")
+ReadEarlier = Mapping[Key, list[Cells]]
+"""The members of some keys, in parts."""
+NONE_READ: Final[ReadEarlier] = {}
 
 
 class Operator(Enum):
@@ -59,22 +63,51 @@ async def combined(
     operator: Operator,
     convert: Callable[[int, Cells], dict[bytes, V]],
     aggregate: Callable[[V, V], V],
+    earlier: ReadEarlier = NONE_READ,
 ) -> list[tuple[bytes, V]]:
     """Combine the keys from the first to the last. `convert` gets the place of a key, and some of its cells."""
     fold = _Fold(operator, convert, aggregate)
-    for place, (key, found) in enumerate(zip(keys, await cells.get_all(session, keys, kinds), strict=True)):
+    unread = [key for key in keys if key not in earlier]
+    found = dict(zip(unread, await cells.get_all(session, unread, kinds), strict=True))
+    for place, key in enumerate(keys):
         if fold.since_pause > slices.ITEMS_PER_TURN:
             await session.pause()
             fold.since_pause = 0
         fold.place, fold.since_pause = place, fold.since_pause + 1
         if place and operator is Operator.INTERSECTION:
             fold.unmatched, fold.result = fold.result, {}
-        await paged_reads.each_part(session, paged_reads.members_in(session, key, found), fold.take)
+        if key in found:
+            await paged_reads.each_part(session, paged_reads.members_in(session, key, found[key]), fold.take)
+        for part in earlier.get(key, ()):
+            fold.take(part)
+            await session.pause()
         await _drain(session, fold.unmatched, lambda _: None)
     items: list[tuple[bytes, V]] = []
     await _drain(session, fold.result, items.extend)
     items.reverse()
     return items
+
+
+async def store(
+    session: Session,
+    target: Key,
+    keys: Sequence[Key],
+    kinds: bytes,
+    body: Callable[[Session, ReadEarlier], Operation[int]],
+) -> int:
+    """Run `body`, which combines `keys` and replaces the target.
+
+    If the target is a register and one of the `keys`, it must be read and written in one transaction. Keys that a
+    transaction cannot hold are then read first.
+    """
+    outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
+    if not outside or target in outside or target not in keys:
+        return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
+    earlier: dict[Key, list[Cells]] = {key: [] for key in outside}
+    for key, found in zip(outside, await cells.get_all(session, outside, kinds), strict=True):
+        await paged_reads.each_part(session, paged_reads.members_in(session, key, found), earlier[key].append)
+    registers = [key for key in keys if key not in earlier]
+    return await atomically(session, registers, lambda inside: body(inside, earlier))
 
 
 async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]) -> None:
@@ -85,11 +118,15 @@ async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tu
             await session.pause()
 
 
-async def of_names(session: Session, keys: Sequence[Key], kinds: bytes, operator: Operator) -> list[bytes]:
+async def of_names(
+    session: Session, keys: Sequence[Key], kinds: bytes, operator: Operator, earlier: ReadEarlier = NONE_READ
+) -> list[bytes]:
     """As `combined`, without values."""
-    items = await combined(
-        session, keys, kinds, operator, lambda _, part: {cell.name[1:]: None for cell in part}, lambda one, _: one
-    )
+
+    def names_in(_: int, part: Cells) -> dict[bytes, None]:
+        return {cell.name[1:]: None for cell in part}
+
+    items = await combined(session, keys, kinds, operator, names_in, lambda one, _: one, earlier)
     return await slices.mapped(session, items, lambda part: [name for name, _ in part])
 
 

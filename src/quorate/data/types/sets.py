@@ -11,7 +11,6 @@ from quorate.core.pages.members import Members
 from quorate.data import moves, slices
 from quorate.data.keys import Key, check_cell_name
 from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import algebra, cells, pops
 
 
@@ -82,9 +81,9 @@ async def combined(session: Session, keys: Sequence[Key], operator: algebra.Oper
 async def store_combined(session: Session, target: Key, keys: Sequence[Key], operator: algebra.Operator) -> int:
     """Replace the target by the combined sets. Returns its size."""
 
-    async def store(session: Session) -> int:
-        names = await combined(session, keys, operator)
+    async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
+        names = await algebra.of_names(session, keys, SET, operator, earlier)
         result: list[cells.Member] = await slices.mapped(session, names, lambda part: [(one, None) for one in part])
         return await cells.replace(session, target, SET, result)
 
-    return await atomically_if_possible(session, [target, *keys], store)
+    return await algebra.store(session, target, keys, SET, store)

@@ -243,20 +243,20 @@ class Combination(NamedTuple):
     aggregate: Aggregate = total
 
 
-async def combined(session: Session, how: Combination) -> list[Entry]:
+async def combined(session: Session, how: Combination, earlier: algebra.ReadEarlier = algebra.NONE_READ) -> list[Entry]:
     """In no particular order."""
 
     def weighted(place: int, part: Cells) -> dict[bytes, float]:
         return {member: _number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
 
-    result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate)
+    result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
     return await slices.mapped(session, result, lambda part: [(score, member) for member, score in part])
 
 
 async def store_combined(session: Session, target: Key, how: Combination) -> int:
     """Replace the target by the combination. Returns its size."""
 
-    async def store(session: Session) -> int:
-        return await _replace(session, target, await combined(session, how))
+    async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
+        return await _replace(session, target, await combined(session, how, earlier))
 
-    return await atomically_if_possible(session, [target, *how.keys], store)
+    return await algebra.store(session, target, how.keys, COMBINABLE, store)
