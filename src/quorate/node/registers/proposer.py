@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from quorate.core import intents
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.dotted_version_vectors import has_ended
 from quorate.core.causality.version_vectors import covers
 from quorate.core.changes import long_write_ms
 from quorate.core.envelope import digest_of
@@ -71,10 +70,6 @@ _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
-
-
-def _is_deleted(value: RegisterValue, request: PutRequest) -> bool:
-    return value.record is not None and has_ended(value.record, request.operation)
 
 
 def _applied(value: RegisterValue, request: Request) -> Result | Blocked:
@@ -519,7 +514,7 @@ class RegisterOperation:
         waited_ms = coordinator.waited_ms(request, int(one.ends_ms - coordinator.ports.clock.monotonic_ms()))
         if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
             return Failure("unknown", FORGOTTEN)
-        if request.operation in listed and recent.has_proposed(key, request) and not _is_deleted(value, request):
+        if request.operation in listed and recent.has_proposed(key, request):
             request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
         result = _applied(value, request)
         if value.record is not None:

@@ -24,7 +24,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.causality.dotted_version_vectors import context_of
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.origins import STAMPS_LEVEL, Origin, origin_of
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
@@ -153,10 +153,12 @@ class RecentOperations:
         return found < 0 and -found == _digest(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
-        """True if `request` was done, and only this memory still shows it."""
+        """True if `request` was done, and only this memory still shows it, or that it has the same value."""
         found = self._value_digest(key, request.operation)
         if found <= 0 or found != _digest(request.value, request.delete):
             return False
+        if record is not None and has_ended(record, request.operation):
+            return not request.repeated
         return not shows(record, request.operation)
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
