@@ -144,7 +144,7 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     taker: Taker | None = None
     """It must learn what the request takes before that is stored. From feature level 4."""
     is_local: bool = False
-    """This node coordinates it, if it may store the key. A failure of another node then cannot lose it."""
+    """It puts back a pop's elements, and this node makes their versions. A failure of another node cannot lose them."""
 
 
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -63,8 +63,6 @@ class Options(NamedTuple):
     w: int = 0
     strict: bool = False
     timeout_ms: int = 0
-    is_local: bool = False
-    """As `PutRequest.is_local`."""
 
 
 DEFAULTS: Final = Options()
@@ -196,10 +194,7 @@ class Session:
                 await self.pause()
         options = self._options
         if options is not DEFAULTS:
-            left_ms = self.left_ms()
-            request = replace(
-                request, w=options.w, strict=options.strict, timeout_ms=left_ms, is_local=options.is_local
-            )
+            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
         if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
             request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
         size = _size_of_request(request)

@@ -25,7 +25,7 @@ from quorate.core.record_types import Context
 from quorate.core.store import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.session import Operation, Options, Session
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 
@@ -167,8 +167,7 @@ async def _take_always_writable(
         taken = await take(call)
         if taken is None or not _has_left(call, began_ms):
             return taken
-        # The write cannot be repeated, so it must not depend on another coordinator.
-        session = Session(call.connection.server.database, options=Options(is_local=True))
+        session = Session(call.connection.server.database)
         session.keeps_resolving = partial(_may_go_on_alone, call, began_ms)
         if failure := await taken.put_back(session):
             _report_loss(call, keys, failure)

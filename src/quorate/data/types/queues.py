@@ -6,24 +6,29 @@ added again. If the pop has emptied the key, the key gets its expiry back.
 Putting back is not idempotent: another client may take the element between two attempts. So its session must resolve
 unknown outcomes (`Session.resolve_ms`, `Session.keeps_resolving`). If that fails, as it does at feature level 1,
 another attempt follows only while the keys are unchanged. An element is never put back twice.
+
+In an always-writable bucket, a write that may be done is not repeated: the store completes it (`PutRequest.is_local`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar, cast
+from itertools import chain
+from typing import Final, NamedTuple, cast
 
-from quorate.core.cells import LIST, SET
-from quorate.core.changes import IF_ABSENT, REMOVE, Change
+from msgspec.structs import replace
+
+from quorate.core.cells import EXPIRY, LIST, SET, SORTED_SET, score_of
+from quorate.core.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.record_types import Cell, Context
-from quorate.core.store import Failure, GetResult
+from quorate.core.store import Failure, GetResult, PutRequest
+from quorate.data import slices
 from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sets, sorted_sets
-
-T = TypeVar("T")
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32
@@ -43,43 +48,41 @@ class Elements(NamedTuple):
     """The cells of a list."""
     entries: Sequence[tuple[float, bytes]] = ()
     """The scores and members of a sorted set, from the end inwards."""
+    time: int = 0
+    """The HLC time of the set or sorted set that the pop has read."""
 
     async def put_back(self, session: Session) -> Failure | None:
         """Undo `take`."""
-        if session.is_register(self.key):
-            return await persistently(session, [self.key], self.restore)
-        return await self._put_back_in_steps(session)
-
-    async def _put_back_in_steps(self, session: Session) -> Failure | None:
-        """In an always-writable bucket. An addition that may be done is not repeated: a pop may have followed."""
-        found = await _until_done(session, lambda one: _look(one, self.key))
-        if isinstance(found, Failure) or 0 < self.expiry_ms <= session.now_ms():
-            return found if isinstance(found, Failure) else None
-        failure = await _until_done(session, self._add)
-        if not found.found and self.expiry_ms >= 0 and (failure is None or failure.kind == "unknown"):
-            await _until_done(session, lambda one: expiry.change(one, self.key, self.expiry_ms), is_idempotent=True)
-        return failure
-
-    async def _add(self, session: Session) -> None:
-        if self.kind == SET:
-            await sets.add(session, self.key, self.values)
-        else:
-            await sorted_sets.assign(session, self.key, self.entries, IF_ABSENT)
+        return await persistently(session, [self.key], self.restore)
 
     async def restore(self, session: Session) -> None:
+        """In an always-writable bucket, this is one write."""
         key = self.key
         if 0 < self.expiry_ms <= session.now_ms():
             return
-        was_empty = not (await _look(session, key)).found
-        if self.kind == LIST:
-            for at in reversed(range(len(self.values))):
-                await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
-                if at and not at % _RESTORED_PER_TURN:
-                    await session.pause()
-        else:
-            await self._add(session)
-        if was_empty and self.expiry_ms >= 0:
-            await expiry.change(session, key, self.expiry_ms)
+        found = await _look(session, key)
+        cells.check_type(found, self.kind)
+        expiry_ms = BUCKET if found.found else self.expiry_ms
+        if self.kind != LIST:
+            await self._add(session, expiry_ms)
+            return
+        for at in reversed(range(len(self.values))):
+            await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
+            if at and not at % _RESTORED_PER_TURN:
+                await session.pause()
+        if expiry_ms != BUCKET:
+            await expiry.change(session, key, expiry_ms)
+
+    async def _add(self, session: Session, expiry_ms: int) -> None:
+        members = chain(
+            (Change(ASSIGN, SET + one, None) for one in self.values),
+            (Change(ASSIGN, SORTED_SET + one, score_of(score), IF_ABSENT) for score, one in self.entries),
+            [] if expiry_ms == BUCKET else [Change(ASSIGN, EXPIRY, expiry_ms)],
+        )
+        request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
+        if not session.is_register(self.key):
+            request = replace(request, context=Context({}, self.time), is_local=True)
+        await session.put(request)
 
 
 class Moved(NamedTuple):
@@ -118,10 +121,10 @@ async def take(
     async def body(inside: Session) -> Elements | None:
         if kind == SET:
             members = await sets.pop(inside, key, count)
-            return Elements(key, kind, last, _expiry_read(inside), members) if members else None
+            return _of_members(inside, key, kind, last)._replace(values=members) if members else None
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
-            return Elements(key, kind, last, _expiry_read(inside), entries=entries) if entries else None
+            return _of_members(inside, key, kind, last)._replace(entries=entries) if entries else None
         expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
         found = await _end(inside, key, count, last)
         if found:
@@ -141,10 +144,11 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
 
 
-def _expiry_read(session: Session) -> int:
-    """The key's own, when the pop chose its members."""
-    assert session.read_before_write is not None
-    return session.read_before_write.own_expiry_ms
+def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Elements:
+    """What the pop knew of the key when it chose its members."""
+    found = session.read_before_write
+    assert found is not None
+    return Elements(key, kind, last, found.own_expiry_ms, time=found.context.time)
 
 
 def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
@@ -165,25 +169,9 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
     return any(cell.value == value for cell in await cells.look(session, key, LIST, lambda found: found.named(place)))
 
 
-async def _until_done(
-    session: Session, operation: Callable[[Session], Operation[T]], is_idempotent: bool = False
-) -> T | Failure:
-    """Repeats an operation that was not done, for as long as `persistently` does."""
-    clock, passing = session.database.clock, ["unavailable", "overloaded", *["unknown"] * is_idempotent]
-    ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
-    while True:
-        apart = session.fork()
-        result = await apart.outcome(operation(apart))
-        if not isinstance(result, Failure) or result.kind not in passing:
-            return result
-        if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
-            return result
-        await session.pause(_RETRY_MS)
-
-
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
     """Retries for `PUT_BACK_MS_MAX`, and then while the session keeps resolving. Returns the last failure."""
-    clock = session.database.clock
+    clock, is_register = session.database.clock, session.is_register(keys[0])
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
     seen: dict[Key, Context] = {}
     unknown: Failure | None = None
@@ -194,12 +182,15 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
         await undo(inside)
 
     while True:
+        # Of two writes that expect the same versions, at most one is done.
+        attempt = atomically(session, keys, body, dict(seen) if unknown else None) if is_register else undo(session)
         try:
-            # Of two writes that expect the same versions, at most one is done.
-            failure = await session.outcome(atomically(session, keys, body, dict(seen) if unknown else None))
+            failure = await session.outcome(attempt)
         except WatchedKeyChanged:
             return unknown
         if failure is None or failure.kind in ("caller", "wrong type"):
+            return failure
+        if failure.kind == "unknown" and not is_register:
             return failure
         if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
             return failure

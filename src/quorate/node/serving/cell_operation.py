@@ -40,7 +40,7 @@ from quorate.core.pages.long_writes import adapts
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
-from quorate.core.store import Failure, GetResult, PutResult, written_context
+from quorate.core.store import Failure, GetResult, PutRequest, PutResult, written_context
 from quorate.core.takes import RECEIPTS_LEVEL
 from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
 from quorate.node.serving.early_results import Forwarder
@@ -239,7 +239,7 @@ class CellOperation:
 
     def _go_on_without_takers(self) -> bool:
         """No majority is at hand. Returns whether any request is left."""
-        takers = [one for one in self._requests if takes_data(one.request.changes) or _claims_source(one)]
+        takers = [one for one in self._requests if _needs_majority(one.request)]
         if not takers or self._coordinator.view.level < TURNS_LEVEL:
             return True
         failure = no_majority_to_take(self._coordinator, self._coordinator.view.placement_of(self._key).replicas)
@@ -627,5 +627,7 @@ class CellOperation:
                 self._done(self._key)
 
 
-def _claims_source(one: WaitingRequest) -> bool:
-    return bool(one.request.changes[0].action == CLAIM_SOURCE)
+def _needs_majority(request: PutRequest) -> bool:
+    """True if it takes data, or puts back a member unless that is there: a stale record would still show it."""
+    changes = request.changes
+    return takes_data(changes) or changes[0].action == CLAIM_SOURCE or (request.is_local and takes_turn(changes))

@@ -38,6 +38,7 @@ from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
+from quorate.node.peers.steps import run
 from quorate.node.ports import Ports
 from quorate.node.registers.lifetimes import RegisterLifetime
 from quorate.node.registers.proposer import RegisterOperation
@@ -57,6 +58,7 @@ from quorate.node.serving.lifetime_operation import LifetimeOperation, LifetimeR
 from quorate.node.serving.live_buckets import RETIRED, LiveBuckets
 from quorate.node.serving.lone_writes import LoneWrites
 from quorate.node.serving.paged_puts import PagedPuts
+from quorate.node.serving.put_backs import PutBacks
 from quorate.node.serving.put_batches import BatchedPut, PutBatches
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
 from quorate.node.serving.put_plan import PutPlan, plan_put
@@ -202,6 +204,7 @@ class Coordinator:
         self.claims = Claims(self)
         self._takes = Takes(self)
         self.takers = Takers(self)
+        self._put_backs = PutBacks(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -421,6 +424,9 @@ class Coordinator:
         timeout_ms: int,
         remaining_ms: int,
     ) -> None:
+        if request.is_local and not (remaining_ms or bucket.serialised):
+            run(self._put_backs.put(storage_key(partition, request.bucket, request.key), request), reply)
+            return
 
         def coordinate(request: PutRequest, left_ms: int, reply: PutReply) -> None:
             if self.fence.reason:

@@ -15,15 +15,20 @@ everything (a bottleneck, and the end of it needs an election).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import ClassVar, Final
 
 from quorate.core.buckets import majority
 from quorate.core.errors import Overloaded, PeerError, StorageError
-from quorate.core.limits import FAR_COPIES_BYTES_MAX
+from quorate.core.limits import BYTES_PER_MS_MIN, FAR_COPIES_BYTES_MAX
 from quorate.core.messages import FLAG_MAJORITY, Contested, FarWrite, PagesPush, Status, Write, WriteReply
+from quorate.core.pages.layout import may_be_paged
+from quorate.core.turns import TURNS_LEVEL
 from quorate.node.fence import Fence
+from quorate.node.peers.gather import Answers
 from quorate.node.peers.peers import Peers
+from quorate.node.peers.steps import answers_until
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.storage.storage import Storage
@@ -132,6 +137,20 @@ class FarCopies:
             if not self._ask(copy):
                 self.ask_next(copy)
 
+    async def store_on_majority(self, key: bytes, body: bytes, homes: Sequence[int], timeout_ms: int) -> bool:
+        """True when a majority of one region's `homes` has the record. No hint is kept here.
+
+        The first usable replica is asked first: it gets all writes from here, so their pages have gone there.
+        """
+        view, peers = self._view, self.peers
+        flags = FLAG_MAJORITY if view.level >= TURNS_LEVEL else 0
+        write = partial(FarWrite, remaining_ms=timeout_ms, ring_version=view.version, key=key, body=body, flags=flags)
+        hedge_ms = 2 * peers.patience_ms(homes) + self.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
+        if may_be_paged(body):  # A silent replica may be fetching pages, and the next one would fetch them again.
+            hedge_ms = max(hedge_ms, timeout_ms / 2)
+        members = sorted(homes, key=lambda one: not peers.usable(one))
+        return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
+
     def _ask(self, copy: _Copy) -> bool:
         left_ms = int(copy.sent_ms + FAR_TIMEOUT_MS - self.ports.clock.monotonic_ms())
         message = FarWrite(copy.id, max(1, left_ms), self._view.version, copy.key, copy.body, copy.flags)
@@ -222,6 +241,10 @@ class FarCopies:
     def fenced(self) -> bool:
         """Has the disk failed, maybe since it took the record?"""
         return bool(self._fence.reason)
+
+
+def _is_stored(found: Answers) -> bool:
+    return any(one.status == Status.OK for one in found.values())
 
 
 def _committed(passed_on: _PassedOn, durable: bool) -> None:

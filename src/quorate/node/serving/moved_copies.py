@@ -21,11 +21,9 @@ from quorate.core.buckets import majority
 from quorate.core.errors import StorageError
 from quorate.core.keyspace import storage_key
 from quorate.core.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
-from quorate.core.messages import FLAG_MAJORITY, FarWrite, Read, ReadReply, Status
-from quorate.core.pages.layout import may_be_paged
+from quorate.core.messages import Read, ReadReply, Status
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure
-from quorate.core.turns import TURNS_LEVEL
 from quorate.node.peers.gather import Answers
 from quorate.node.peers.steps import Wait, answers_until, pause, run, together
 from quorate.node.serving.coordinator import Coordinator
@@ -144,24 +142,11 @@ class MovedCopy:
 
     async def _store_in(self, region: str, homes: tuple[int, ...]) -> None:
         others = [member for member in homes if member != self._coordinator.ports.number]
+        send = partial(self._coordinator.far_copies.store_on_majority, self._target)
         for body in self._bodies:
-            if not await (self._send(others, body) if others else self._store_here(body)):
+            if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
                 return
         self._holders.append(region)
-
-    async def _send(self, members: list[int], body: bytes) -> bool:
-        """First to the replica that gets all writes from here, because their pages have gone there."""
-        coordinator, left_ms = self._coordinator, self._left_ms()
-        view, peers = coordinator.view, coordinator.peers
-        flags = FLAG_MAJORITY if view.level >= TURNS_LEVEL else 0
-        write = partial(
-            FarWrite, remaining_ms=left_ms, ring_version=view.version, key=self._target, body=body, flags=flags
-        )
-        hedge_ms = 2 * peers.patience_ms(members) + coordinator.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
-        if may_be_paged(body):  # A silent replica may be fetching pages, and the next one would fetch them again.
-            hedge_ms = max(hedge_ms, left_ms / 2)
-        members = sorted(members, key=lambda one: not peers.usable(one))
-        return _is_stored(await answers_until(coordinator.ports, peers, members, write, left_ms, _is_stored, hedge_ms))
 
     async def _store_here(self, body: bytes) -> bool:
         """This node is the only replica in its region."""
@@ -200,10 +185,6 @@ class MovedCopy:
 
     def _left_ms(self) -> int:
         return min(max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)
-
-
-def _is_stored(found: Answers) -> bool:
-    return any(one.status == Status.OK for one in found.values())
 
 
 def _committed(resume: Callable[[bool], None], durable: bool) -> None:

@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 
 from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.messages import TurnEnd
+from quorate.core.messages import FarWrite, ForwardReply, TurnEnd, WriteReply
+from quorate.core.ports import Space
 from tests.regressions.test_pop_loses_its_element import faults_of
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
-from tests.unit.node.serving.test_takes import on_key
-from tests.unit.node.serving.test_turns import send
+from tests.unit.node.serving.test_takes import EU, US, Regions, on_key
+from tests.unit.node.serving.test_turns import hold_back, send
 from tests.unit.resp_session import Session
 
 POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
@@ -34,10 +35,10 @@ def size_after(cluster: Cluster, client: Session, size: str) -> Any:
 
 
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
-@pytest.mark.parametrize("origin", ["second", "fallback"])
+@pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
-def test_whenever_a_fault_begins_the_element_goes_back(add, member, take, size, origin, count) -> None:
-    cluster = Cluster()
+def test_whenever_a_fault_begins_the_element_goes_back(add, member, take, size, origin, strict, count) -> None:
+    cluster = Cluster(f"strict={strict}")
     node = getattr(cluster, origin)
     members = " ".join(member.format(f"job{number}") for number in range(count))
     cluster.call(node, on_key(f"{add} {members}; EXPIRE @ 5000; wait 10; PING"))
@@ -66,3 +67,50 @@ def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> N
     cluster.world.run(PUT_BACK_MS_MAX + 10_000)
     cluster.heal()
     assert size_after(cluster, client, "SCARD @") == 1
+
+
+def outside_its_region() -> tuple[Cluster, int]:
+    cluster = Regions("regions=eu")
+    cluster.until_steady()
+    return cluster, US[0]
+
+
+def without_a_replica() -> tuple[Cluster, int]:
+    cluster = Cluster("strict=true")
+    return cluster, cluster.fallback
+
+
+@pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
+@pytest.mark.parametrize("setting", [outside_its_region, without_a_replica])
+@pytest.mark.parametrize("lost", [FarWrite, WriteReply])
+def test_a_node_that_may_not_store_the_key_repeats_the_same_versions(add, member, take, size, setting, lost) -> None:
+    cluster, node = setting()
+    cluster.call(node, on_key(f"{add} {member.format('job')}; EXPIRE @ 5000; wait 500; PING"))
+    client = leave_during(cluster, node, take)
+    transmit = cluster.transmit
+    cluster.transmit = lambda *sent: None if node in sent[:2] and isinstance(sent[2], lost) else transmit(*sent)
+    cluster.world.run(PUT_BACK_MS_MAX + 10_000)
+    other = EU[0] if node == US[0] and isinstance(cluster, Regions) else cluster.second
+    assert client.server.pops_in_flight and bool(cluster.call(other, on_key(take))) == (lost is WriteReply)
+    engine = cluster.nodes[node].ports.engine
+    assert not [row for space in Space for row in engine.scan(space, b"", b"\xff" * 9) if b"job" in row[1]]
+    cluster.transmit = transmit
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
+    assert cluster.call(other, on_key(f"wait 3000; {size}")) == (lost is FarWrite)
+    assert lost is WriteReply or 4_000 < cluster.call(other, on_key("TTL @")) < 5_000
+
+
+@pytest.mark.parametrize("origin", ["second", "fallback"])
+@pytest.mark.parametrize(
+    ("meanwhile", "read", "wanted"),
+    [("ZADD @ 7 job", "ZSCORE @ job", b"7"), ("SET @ text", "GET @", b"text"), ("ZADD @ 7 new", "TTL @", -1)],
+)
+def test_a_write_between_the_pop_and_its_undoing_stays(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
+    cluster = Cluster("strict=true")
+    node = getattr(cluster, origin)
+    cluster.call(node, on_key("ZADD @ 1 job; EXPIRE @ 5000; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.first, ForwardReply)
+    client = leave_during(cluster, node, "ZPOPMIN @")
+    cluster.call(cluster.first, on_key(meanwhile))
+    let_go()
+    assert size_after(cluster, client, read) == wanted

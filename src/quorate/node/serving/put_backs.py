@@ -1,0 +1,89 @@
+"""Puts back the elements of a pop at a node that may not store their key. From feature level 3.
+
+Such a node lies outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
+forward the write: if that got no answer, a repeat could follow another client's pop, and deliver an element twice.
+
+So it makes the versions itself, under a new actor, and sends them as another region would (`far_copies`). A replica
+that gets the same record again merges it to no effect, also after a pop. The record stays in memory. Its time is
+that of the pop's read, so a score that a client has set since then wins.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.core import limits
+from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.cells import EXPIRY
+from quorate.core.changes import Change
+from quorate.core.errors import Overloaded
+from quorate.core.record import EMPTY_CONTEXT, encode_record
+from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.node.peers.steps import pause
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+_PART_MEMBERS: Final = 1_000
+"""A larger record would hold up the event loop."""
+_ATTEMPT_MS: Final = 2_000
+_RETRY_MS: Final = 200
+_NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
+
+
+class PutBacks:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._in_flight = 0
+
+    async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
+        """Its changes assign members, and last perhaps the lifetime. The result has no outcomes."""
+        changes, time = request.changes, (request.context or EMPTY_CONTEXT).time + 1
+        began_ms = self._coordinator.ports.clock.monotonic_ms()
+        members, lifetime = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
+        self._in_flight += 1
+        try:
+            for at in range(0, len(members), _PART_MEMBERS):
+                if not await self._put_part(key, members[at : at + _PART_MEMBERS] + lifetime, time, began_ms):
+                    return _NOT_STORED
+        finally:
+            self._in_flight -= 1
+        return PutResult(EMPTY_CONTEXT, 0)
+
+    async def _put_part(self, key: bytes, changes: tuple[Change, ...], time: int, began_ms: float) -> bool:
+        view, body = self._coordinator.view, b""
+        while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
+            body = body or self._record(key, changes, time)
+            placement = view.placement_of(key)
+            if body and await self._send(key, body, placement.others):
+                for homes in placement.far:  # Anti-entropy makes up for a failure.
+                    await self._send(key, body, homes)
+                return True
+            if not self._may_go_on(began_ms):
+                break
+            await pause(self._coordinator.ports, _RETRY_MS)
+        return False
+
+    def _may_go_on(self, began_ms: float) -> bool:
+        most_ms = limits.PUT_BACK_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
+        return self._coordinator.ports.clock.monotonic_ms() - began_ms < most_ms
+
+    def _record(self, key: bytes, changes: tuple[Change, ...], time: int) -> bytes:
+        """Empty: there is no new actor yet."""
+        coordinator = self._coordinator
+        try:
+            actor = coordinator.storage.epochs.mint()
+        except Overloaded:
+            return b""
+        rules = Rules(coordinator.view.bucket_of(key).ttl_ms, coordinator.view.level)
+        write = CellWrite(None, actor, time, coordinator.ports.clock.wall_ms(), rules)
+        write.apply(changes)
+        return encode_record(write.result())
+
+    async def _send(self, key: bytes, body: bytes, homes: tuple[int, ...]) -> bool:
+        coordinator = self._coordinator
+        timeout_ms = _ATTEMPT_MS + int(2 * coordinator.peers.patience_ms(homes))
+        return await coordinator.far_copies.store_on_majority(key, body, homes, timeout_ms)
