@@ -302,6 +302,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     """What a pop or GETDEL may have removed. Only the client's node sets it (`node.serving.takers`)."""
 
 
+PutReply = Callable[[PutResult | Failure], None]
+
 KEEPS_CHANGING: Final = Failure("overloaded", "other clients keep changing the data; nothing was taken", [], 10)
 TAKEN_BY_ANOTHER: Final = Failure("overloaded", "another client has taken the data first; nothing was taken", [], 10)
 OTHER_SEGMENT: Final = "the key to begin after is in another segment"

@@ -20,7 +20,7 @@ from quorate.core.record_types import Context, KeyName, Step
 
 if TYPE_CHECKING:
     from quorate.core.pages.adoption import Builder
-    from quorate.core.store import Failure, GetResult, PutRequest
+    from quorate.core.store import Failure, GetResult, PutReply, PutRequest
 
 # The actions of a `core.record_types.Step`.
 PREPARE: Final = 1
@@ -165,6 +165,10 @@ class Transactions(Protocol):
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         """A put that is `done` if `labelled` was, and otherwise stops it. For another try, pass the last inquiry."""
+        ...
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+        """The arguments for a put that takes nothing once its client has left, if it is a pop or GETDEL."""
         ...
 
     def receipts_last_ms(self) -> int:

@@ -87,6 +87,8 @@ class Session:
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _never
         """While this is true, a transaction continues beyond `resolve_ms`, without the locks of its keys."""
+        self.has_left: Callable[[], bool] = _never
+        """True once the client of a pop or GETDEL has given up. The store then takes nothing for it."""
         self.mark_suffices = False
         """A commit of several keys needs no receipt: its mark shows the outcome for `ISOLATED_MS_MAX`."""
         self.claimed: tuple[Key, VersionVector] | None = None
@@ -200,16 +202,24 @@ class Session:
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure
+        send = self._take if self.has_left is not _never and request.changes else self.store.put
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
-            answer = await steps.Wait(partial(self.store.put, request))
+            answer = await steps.Wait(partial(send, request))
         if type(answer) is Failure:
-            answer = await self._when_selected(self.store.put, request, answer)
+            answer = await self._when_selected(send, request, answer)
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
         return result
+
+    def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
+        """The store's `put`, for a pop or GETDEL."""
+        transactions = self.store.transactions()
+        if transactions is not None and not self.is_register((request.bucket, request.key)):
+            request, reply = transactions.attend(request, reply, self.has_left)
+        self.store.put(request, reply)
 
     async def change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
         require(self.account, Need.WRITE, request.bucket)

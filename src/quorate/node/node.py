@@ -36,6 +36,7 @@ from quorate.core.store import (
     KeysPage,
     KeysRequest,
     MembershipChange,
+    PutReply,
     PutRequest,
     Remedy,
 )
@@ -85,7 +86,6 @@ from quorate.node.serving.get_operation import GetReply
 from quorate.node.serving.lifetime_forward import serve_forwarded
 from quorate.node.serving.live_listing import list_page
 from quorate.node.serving.moved_copies import MovedCopy, begin_move
-from quorate.node.serving.put_operation import PutReply
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.storage import Storage
 from quorate.node.storage.trees import Trees

@@ -17,7 +17,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from quorate.api.resp.call import Call
 from quorate.core import limits, steps
@@ -28,6 +28,9 @@ from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
+
+if TYPE_CHECKING:
+    from quorate.api.resp.connection import RespConnection
 
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
@@ -115,7 +118,6 @@ class _PlainPop(Generic[R]):
         self._call = call
         self._reply = reply
         self._has_replied = False
-        self._began_ms = call.database.clock.monotonic_ms()
         self._pop: Pop[R] = Pop(call, keys, lambda: self._reply_once(IN_DOUBT))
 
     def start(self, take: Callable[[Call], Operation[R | None]]) -> None:
@@ -128,7 +130,7 @@ class _PlainPop(Generic[R]):
         self._pop.start(unless_left, self._on_result)
 
     def _has_left(self) -> bool:
-        return self._has_replied or _has_left(self._call, self._began_ms)
+        return self._has_replied or self._call.has_left()
 
     def _on_result(self, result: R | Failure | None) -> None:
         if result is None or isinstance(result, Failure) or not self._has_left():
@@ -165,7 +167,7 @@ async def _take_always_writable(
     began_ms = call.database.clock.monotonic_ms()
     with _in_flight(call):
         taken = await take(call)
-        if taken is None or not _has_left(call, began_ms):
+        if taken is None or not call.has_left():
             return taken
         session = Session(call.connection.server.database)
         session.keeps_resolving = partial(_may_go_on_alone, call, began_ms)
@@ -192,8 +194,8 @@ def _may_go_on_alone(call: Call, began_ms: float) -> bool:
     return not is_full and server.clock.monotonic_ms() - began_ms < limits.ABANDONED_POP_MS_MAX
 
 
-def _has_left(call: Call, began_ms: float) -> bool:
-    return not call.connected or call.connection.has_timed_out(call.database.clock.monotonic_ms() - began_ms)
+def _has_left(connection: RespConnection, began_ms: float) -> bool:
+    return not connection.open or connection.has_timed_out(connection.server.clock.monotonic_ms() - began_ms)
 
 
 def _report_loss(call: Call, keys: Sequence[Key], failure: Failure) -> None:
@@ -209,9 +211,9 @@ async def _until_next(call: Call) -> None:
     """Wait until the command's reply is the next to leave."""
     if call.workspace is not None or call.in_script:
         return
-    began_ms = call.database.clock.monotonic_ms()
+    call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())
     await steps.Wait[None](partial(call.connection.when_next, call.pending))
-    if _has_left(call, began_ms):
+    if call.has_left():
         raise Failed(LEFT)
     call.renew_rights()
 
@@ -246,14 +248,20 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
 
 
 async def take_value(call: Call, key: Key) -> bytes | None:
-    """GETDEL. It waits for its outcome, but is never undone: that could revive a value that a client has deleted."""
+    """GETDEL. It is a delete, and is never undone: that could revive a value that another client has deleted."""
 
     def take(session: Call) -> Operation[bytes | None]:
         return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
 
+    async def unless_left(inside: Call) -> bytes | None:
+        """The transaction may have waited for the key, or run again."""
+        if call.has_left():
+            raise Failed(LEFT)
+        return await take(inside)
+
     await _until_next(call)
     if can_put_back(call, [key]):
-        return await until_known(call, [key], take)
+        return await until_known(call, [key], unless_left)
     with _in_flight(call):
         return await take(call)
 

@@ -206,14 +206,16 @@ class FailureDetector:
             return
         state = self._of(peer, now_ms)
         state.failures += 1.0
-        if (
-            state.connected
-            and not state.suspected
-            and state.failures >= FAILURES_MIN
-            and state.failures > SUSPICION_RATIO * (state.failures + state.successes)
-        ):
+        if state.failures >= FAILURES_MIN and state.failures > SUSPICION_RATIO * (state.failures + state.successes):
+            reason = f"{state.failures:.0f} requests unanswered lately, against {state.successes:.0f} answered"
+            self.suspect(peer, now_ms, reason)
+
+    def suspect(self, peer: int, now_ms: float, reason: str) -> None:
+        """Until its next answer."""
+        state = self._of(peer, now_ms)
+        if state.connected and not state.suspected:
             state.suspected = True
-            state.reason = f"{state.failures:.0f} requests unanswered lately, against {state.successes:.0f} answered"
+            state.reason = reason
             state.probe_interval_ms = PROBE_INTERVAL_MIN_MS
             state.probed_at_ms = now_ms
             self.suspects[peer] = True

@@ -18,7 +18,6 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -44,7 +43,7 @@ from quorate.core.pages.puts import kept_as_marks, trees_of
 from quorate.core.pages.selections import foreign_sums
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import EMPTY_CONTEXT
-from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.core.store import Failure, PutReply, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
 from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, takes_data
 from quorate.node.peers.gather import Answers, ask
@@ -72,8 +71,6 @@ _NOT_STORED: Final = Failure("unavailable", "the first region has not stored the
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
-
-_Reply = Callable[[PutResult | Failure], None]
 
 
 def is_claim(request: object) -> bool:
@@ -127,13 +124,13 @@ class Claims:
         self._claims: dict[bytes, _Claim] = {}
         """The oldest first."""
 
-    def following_up(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
+    def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
         """The `reply` for a request with changes, at the node that it comes from."""
         if may_wait(request):
             return self._asking_again(request, timeout_ms, reply)
         return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
 
-    def _asking_again(self, request: PutRequest, timeout_ms: int, reply: _Reply) -> _Reply:
+    def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
         """A `reply` that repeats the request while it has to wait."""
         ports = self._coordinator.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
@@ -153,7 +150,7 @@ class Claims:
 
         return on_result
 
-    def _releasing_anywhere(self, request: PutRequest, reply: _Reply) -> _Reply:
+    def _releasing_anywhere(self, request: PutRequest, reply: PutReply) -> PutReply:
         """A `reply` for a release. The key's coordinator may have changed since the claim, whose turn still holds."""
         coordinator, view = self._coordinator, self._coordinator.view
 
@@ -184,7 +181,7 @@ class Claims:
         newest = next(reversed(self._claims.values()), None)
         return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
-    def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> bool:
+    def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """True if `request`, which has changes, is answered here."""
         change, claim = request.changes[0], self._claims.get(key)
         is_held = claim is not None and is_claim(request) and claim.token == change.value
@@ -207,7 +204,7 @@ class Claims:
         self._grant(key, request, w, timeout_ms, reply)
         return True
 
-    def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: _Reply) -> None:
+    def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
         coordinator, change = self._coordinator, request.changes[0]
         now_ms = coordinator.ports.clock.monotonic_ms()
         oldest = next(iter(self._claims), None)

@@ -31,7 +31,7 @@ from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Context, Record, decode_record, encode_record
 from quorate.core.removals import NEEDS_REPLICA, needs_replica
 from quorate.core.ring.ring import shown_region
-from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, PutResult
+from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutReply, PutRequest, PutResult
 from quorate.core.transactions import is_ordinary
 from quorate.core.turns import TURNS_LEVEL, takes_data
 from quorate.node.fence import Fence
@@ -60,11 +60,11 @@ from quorate.node.serving.lone_writes import LoneWrites
 from quorate.node.serving.paged_puts import PagedPuts
 from quorate.node.serving.put_backs import PutBacks
 from quorate.node.serving.put_batches import BatchedPut, PutBatches
-from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation, PutReply
+from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.receipts import Receipts
 from quorate.node.serving.rehearsals import select
-from quorate.node.serving.takers import TAKERS_LEVEL, Takers
+from quorate.node.serving.takers import Takers
 from quorate.node.serving.turns import Turns
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
 from quorate.node.serving.write_holds import WriteHolds
@@ -359,7 +359,7 @@ class Coordinator:
         partition, placement = self.place(bucket, name, key)
         if changes and not remaining_ms:
             timeout_ms += 0 if request.timeout_ms else first_region_ms(self, request, placement)
-            request, reply = self._with_taker(request, reply, bucket)
+            request, reply = self.takers.open(request, reply) if takes_data(changes) else (request, reply)
             reply = self.claims.following_up(request, timeout_ms, reply)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (
@@ -380,12 +380,6 @@ class Coordinator:
         if bucket.serialised or partition in self.filling.held_back:
             return False
         return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
-
-    def _with_taker(self, request: PutRequest, reply: PutReply, bucket: BucketView) -> tuple[PutRequest, PutReply]:
-        """A request that is repeated here keeps its taker."""
-        if takes_data(request.changes) and not (bucket.serialised or request.taker) and self.view.level >= TAKERS_LEVEL:
-            return self.takers.open(request, reply)
-        return request, reply
 
     def _is_for_another(self, request: PutRequest, placement: Placement) -> bool:
         """True if another replica puts the writes of this key in order."""

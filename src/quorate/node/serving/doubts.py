@@ -6,10 +6,11 @@ The taker does this like a move to its client: it claims the key, removes what t
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorate.core.changes import CLAIM_SOURCE, RELEASE, Change, Outcome
+from quorate.core.changes import CLAIM_SOURCE, EXCHANGE, RELEASE, Change, Outcome
 from quorate.core.keyspace import storage_key
 from quorate.core.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.core.record import EMPTY_CONTEXT
@@ -28,6 +29,10 @@ _PAUSE_MAX_MS: Final = 500
 _RECEIPT_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
 """Two changes of members take at least this many ring versions. The taker may have missed the replicas between them."""
+_LEFT: Final = Failure("unknown", "the client has left, and the key may or may not be deleted")
+
+HasLeft = Callable[[], bool]
+"""True once the client no longer waits for its reply."""
 
 
 class Notice(NamedTuple):
@@ -48,7 +53,13 @@ class Doubt:
     """One request, at its taker."""
 
     def __init__(
-        self, coordinator: Coordinator, request: PutRequest, notice: Notice, since_ms: float, ring: StagedRing
+        self,
+        coordinator: Coordinator,
+        request: PutRequest,
+        notice: Notice,
+        since_ms: float,
+        ring: StagedRing,
+        has_left: HasLeft,
     ) -> None:
         """`since_ms` and `ring`: when the request began."""
         assert request.taker is not None and notice.take is not None
@@ -58,6 +69,7 @@ class Doubt:
         self._outcomes = notice.outcomes
         self._since_ms = since_ms
         self._ring = ring
+        self._has_left = has_left
         self._take = notice.take
         self._removal = removal_of(notice.take)
         partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
@@ -69,6 +81,8 @@ class Doubt:
         """The reply for the client. None: the outcome stays unknown."""
         ports, attempt = self._coordinator.ports, 0
         while ports.clock.monotonic_ms() < self._since_ms + TAKE_IN_DOUBT_MS_MAX:
+            if self._is_abandoned():
+                return _LEFT
             attempt += 1
             token = ports.rng.below(2**53)
             try:
@@ -84,7 +98,7 @@ class Doubt:
 
     async def _share(self, attempt: int) -> PutResult | Failure | None:
         """None: this attempt has failed."""
-        if self._removal and not await self._remove():
+        if self._is_abandoned() or (self._removal and not await self._remove()):
             return None
         receipts, placement = self._coordinator.receipts, self._coordinator.view.placement_of(self._key)
         sides = take_sides(placement)
@@ -100,6 +114,10 @@ class Doubt:
         if not await receipts.leave(self._key, [Receipt(spans, self._taker, attempt)], sides, _RECEIPT_MS):
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
+
+    def _is_abandoned(self) -> bool:
+        """A GETDEL cannot be undone, so it is not completed for a client that has left. The value may then stay."""
+        return self._request.changes[0].action == EXCHANGE and self._has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
         """All members since the request began, if this node may have missed a ring with other replicas."""

@@ -175,13 +175,26 @@ class ForwardOperation:
         remaining_ms = self._remaining_ms()
         last_third = remaining_ms < 1.5 * self.attempt_ms
         takes_over = (last_third and self._may_be_taken_over()) or self._is_next_proposer()
-        if remaining_ms <= 0 or (takes_over and self._may_retry()):
+        if self._is_settled_here():
+            # The steps that settle it must go to another replica.
+            coordinator.peers.detector.suspect(self.target, now_ms, "it has stopped responding during a pop or GETDEL")
+            self._give_up()
+        elif remaining_ms <= 0 or (takes_over and self._may_retry()):
             self._give_up()
         elif self._may_be_repeated() and self.candidates and self._may_retry():
             self.coordinator.peers.requests.remind(self.id, min(self.attempt_ms, remaining_ms))
             self._next_target()
         else:
             self.coordinator.peers.requests.remind(self.id, remaining_ms if last_third else self.attempt_ms)
+
+    def _is_settled_here(self) -> bool:
+        """True for a pop or GETDEL whose target has stopped after its notice. The client may not wait much longer."""
+        request, takers = self.request, self.coordinator.takers
+        return type(request) is PutRequest and takers.can_settle(request) and self._has_stopped()
+
+    def _has_stopped(self) -> bool:
+        detector = self.coordinator.peers.detector
+        return self.target in detector.silent or self.target in detector.suspects
 
     def _waits_for_turn(self) -> bool:
         """Then a late answer is no fault of the target. If the node avoided it, the turn's end would go elsewhere."""
@@ -191,8 +204,7 @@ class ForwardOperation:
 
     def _may_retry(self) -> bool:
         """The budget protects replicas that are slow. A target that has stopped responding does no work twice."""
-        detector = self.coordinator.peers.detector
-        has_stopped = self.target in detector.silent or self.target in detector.suspects
+        has_stopped = self._has_stopped()
         if self._has_delivery() and self.placement.spans_regions and not has_stopped:
             return False  # Its round across regions may just be slow. A second proposer would outbid it, and both fail.
         return (has_stopped and self._has_delivery()) or self.coordinator.load.retries.take()

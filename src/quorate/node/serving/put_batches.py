@@ -16,9 +16,9 @@ from quorate.core.messages import (
     WriteBatch,
     WriteReply,
 )
-from quorate.core.store import PutResult
+from quorate.core.store import PutReply, PutResult
 from quorate.node.serving.batch import Batch, Batched
-from quorate.node.serving.put_operation import PutOperation, PutReply
+from quorate.node.serving.put_operation import PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.view import BucketView, Placement

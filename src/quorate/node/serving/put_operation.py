@@ -32,7 +32,7 @@ from quorate.core.messages import (
     WriteReply,
 )
 from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
-from quorate.core.store import Failure, PutResult
+from quorate.core.store import Failure, PutReply, PutResult
 from quorate.node.serving import second_rounds
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.live_buckets import RETIRED
@@ -43,8 +43,6 @@ from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
-
-PutReply = Callable[[PutResult | Failure], None]
 
 WITHOUT_CONFLICTS: Final = (
     "the bucket has just changed to conflicts=none; read the key, and repeat the write if it is missing"

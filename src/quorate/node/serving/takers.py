@@ -6,6 +6,8 @@ a notice of what it is about to take, and waits for the answer. If the command t
 - It has had no notice. Nothing was taken, and it refuses a notice that comes later.
 - It has had one. It finds out whether the data is its own (`doubts`). If it cannot, and below feature level 5, the
   outcome is unknown, and the failure carries the data (`Failure.taken`).
+
+A taker also refuses the notice if its client has left, so nothing is taken for a client that is known to be gone.
 """
 
 from __future__ import annotations
@@ -21,12 +23,12 @@ from quorate.core.cells import score_in
 from quorate.core.changes import EXCHANGE, Change, Outcome
 from quorate.core.errors import PeerError
 from quorate.core.messages import TakeNotice, TakeNoticeReply
-from quorate.core.store import KEEPS_CHANGING, Failure, PutRequest, PutResult, Taker
+from quorate.core.store import KEEPS_CHANGING, Failure, PutReply, PutRequest, PutResult, Taker
 from quorate.core.takes import Take
 from quorate.core.turns import takes_data
 from quorate.node.peers.gather import Answers, GatherOperation
 from quorate.node.peers.steps import run
-from quorate.node.serving.doubts import Doubt, Notice
+from quorate.node.serving.doubts import Doubt, HasLeft, Notice
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.turns import take_sides
 
@@ -41,7 +43,6 @@ _NO_TAKER: Final = Failure("unavailable", "the client's node did not answer the 
 _NO_NOTICE: Final = "the command could not be completed in time, and nothing was taken"
 _UNSETTLED: Final = Failure("unknown", "the replicas could not tell whether another client has taken the same data")
 
-_Reply = Callable[[PutResult | Failure], None]
 _Outcomes = tuple[Outcome, ...]
 _Noticed = tuple[_Outcomes, Take | None]
 
@@ -56,29 +57,67 @@ class Takers:
         self._last = 0
         self._open: dict[Taker, Notice | None] = {}
         """The requests that have no reply yet, each with its latest notice."""
+        self._clients: dict[Taker, HasLeft] = {}
+        """Of those requests, and of each `attend`."""
         dispatch = coordinator.peers.dispatch
         dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
 
-    def open(self, request: PutRequest, reply: _Reply) -> tuple[PutRequest, _Reply]:
-        """`request` with its taker, and a `reply` that resolves an unknown outcome as far as it can."""
-        self._last += 1
-        taker = Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
+    def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
+        """See `Transactions.attend`. The request's taker only names its client, until `open` replaces it."""
+        if not self._has_notices(request):
+            return request, reply
+        client = self._new_taker(has_left)
+
+        def close(result: PutResult | Failure) -> None:
+            del self._clients[client]
+            reply(result)
+
+        return replace(request, taker=client), close
+
+    def open(self, request: PutRequest, reply: PutReply) -> tuple[PutRequest, PutReply]:
+        """`request` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
+
+        A request that is repeated here keeps its taker.
+        """
+        if request.taker in self._open or not self._has_notices(request):
+            return request, reply
+        has_left = _never if request.taker is None else self._clients.get(request.taker)
+        if has_left is None:  # It has had its reply, so its notice will be refused.
+            return request, reply
+        taker = self._new_taker(has_left)
         self._open[taker] = None
         request, since_ms = replace(request, taker=taker), self._coordinator.ports.clock.monotonic_ms()
         ring = self._coordinator.view.ring
 
         def close(result: PutResult | Failure) -> None:
             notice = self._open.pop(taker)
+            del self._clients[taker]
             if isinstance(result, PutResult):
                 reply(result)
             elif notice is None:
                 reply(Failure("unavailable", _NO_NOTICE, result.missing) if result.kind == "unknown" else result)
             elif notice.take is not None and (result.kind == "unknown" or result.message == KEEPS_CHANGING.message):
-                run(self._settled(Doubt(self._coordinator, request, notice, since_ms, ring), request, notice), reply)
+                doubt = Doubt(self._coordinator, request, notice, since_ms, ring, has_left)
+                run(self._settled(doubt, request, notice), reply)
             else:
                 reply(_with_data(result, request, notice) if result.kind == "unknown" else result)
 
         return request, close
+
+    def _has_notices(self, request: PutRequest) -> bool:
+        view = self._coordinator.view
+        return takes_data(request.changes) and view.level >= TAKERS_LEVEL and not view.bucket(request.bucket).serialised
+
+    def _new_taker(self, has_left: HasLeft) -> Taker:
+        self._last += 1
+        taker = Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
+        self._clients[taker] = has_left
+        return taker
+
+    def can_settle(self, request: PutRequest) -> bool:
+        """True if this node can learn the outcome of `request` without its coordinator."""
+        notice = None if request.taker is None else self._open.get(request.taker)
+        return notice is not None and notice.take is not None and takes_data(request.changes)
 
     async def _settled(self, doubt: Doubt, request: PutRequest, notice: Notice) -> PutResult | Failure:
         self._coordinator.ports.count("takes_in_doubt")
@@ -89,8 +128,8 @@ class Takers:
         return _with_data(_UNSETTLED, request, notice)
 
     def note(self, taker: Taker, noticed: _Noticed, sides: Sequence[tuple[int, ...]]) -> bool:
-        """False: the client has its reply, so nothing may be taken."""
-        if taker not in self._open:
+        """False: the client has its reply or has left, so nothing may be taken."""
+        if taker not in self._open or self._clients[taker]():
             return False
         self._open[taker] = Notice(*noticed, sides)
         return True
@@ -176,6 +215,10 @@ class Notices:
 
     def _sides(self) -> list[tuple[int, ...]]:
         return take_sides(self._coordinator.view.placement_of(self._key))
+
+
+def _never() -> bool:
+    return False
 
 
 def _takes(one: WaitingRequest) -> bool:

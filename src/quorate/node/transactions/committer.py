@@ -15,7 +15,7 @@ from quorate.core import limits
 from quorate.core.changes import IF_UNCHANGED, Outcomes, long_write_ms
 from quorate.core.keyspace import bucket_name
 from quorate.core.record_types import CommitMark, Context, Intent, KeyName, Step
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.core.store import Failure, GetResult, PutReply, PutRequest, PutResult
 from quorate.core.transactions import (
     ABORTED,
     APPLY,
@@ -115,6 +115,9 @@ class Committer:
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
         never = Context(NO_VERSION)
         return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+        return self._coordinator.takers.attend(request, reply, has_left)
 
     def receipts_last_ms(self) -> int:
         return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2

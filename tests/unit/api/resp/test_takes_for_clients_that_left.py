@@ -1,0 +1,100 @@
+"""A GETDEL cannot be undone. So it takes nothing for a client that has left, and replies before most clients do."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.messages import ForwardGet, ForwardPut, TakeNoticeReply
+from tests.regressions.test_pop_loses_its_element import TAKES
+from tests.unit.node.serving.test_doubts import flat, left_in_doubt, reply_of
+from tests.unit.node.serving.test_kept_lifetimes import Cluster
+from tests.unit.node.serving.test_takes import on_key
+from tests.unit.node.serving.test_turns import hold_back, send
+from tests.unit.resp_session import Session
+
+
+def time_out(client: Session) -> None:
+    """As Redis's libraries do. The node sees only the end of the input."""
+    client.connection.eof_received()
+
+
+def until_ended(cluster: Cluster, client: Session) -> None:
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the command ends")
+    assert not any(node.coordinator.takers._clients for node in cluster.nodes.values())
+
+
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_a_take_that_reaches_its_coordinator_late_takes_nothing(creation, take, wanted, was_deleted) -> None:
+    cluster = Cluster()
+    if was_deleted:
+        cluster.call(cluster.first, on_key("SET @ old; FLUSHALL; wait 3000; PING"))
+    cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.fallback, ForwardPut)
+    client = send(cluster, cluster.fallback, on_key(take))
+    cluster.world.run(600)
+    time_out(client)
+    let_go()
+    until_ended(cluster, client)
+    assert str(client.replies()[0]).startswith("UNAVAILABLE")
+    assert flat(cluster.call(cluster.second, on_key(take))) == wanted
+
+
+def test_a_getdel_that_has_lost_its_value_to_another_does_not_take_the_next() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
+    cluster.call(cluster.second, on_key("SET @ next"))
+    time_out(client)
+    cluster.heal()
+    until_ended(cluster, client)
+    assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"next"
+
+
+def test_a_getdel_in_doubt_is_not_completed_for_a_client_that_has_left() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
+    hold_back(cluster, cluster.fallback, TakeNoticeReply)
+    client = send(cluster, cluster.fallback, on_key("GETDEL @"))
+    cluster.world.run(20)
+    cluster.part(cluster.fallback)
+    cluster.world.run(2_000)
+    assert cluster.counter("takes_in_doubt") and not client.replies()
+    time_out(client)
+    cluster.heal()
+    until_ended(cluster, client)
+    assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"5"
+
+
+def test_a_getdel_that_has_waited_for_its_register_takes_nothing() -> None:
+    cluster = Cluster("conflicts=none")
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.fallback, ForwardGet)
+    client = send(cluster, cluster.fallback, on_key("GETDEL @"))
+    cluster.world.run(600)
+    time_out(client)
+    let_go()
+    until_ended(cluster, client)
+    assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"job"
+
+
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+@pytest.mark.parametrize("origin", ["second", "fallback"])
+def test_a_coordinator_that_stalls_after_its_notice_delays_the_reply_briefly(creation, take, wanted, origin) -> None:
+    cluster, times_ms = Cluster(), []
+    node = getattr(cluster, origin)
+    for delay_ms in range(24):
+        cluster.call(node, on_key(f"DEL @; {creation}; wait 5000; PING"))
+        doubts, client = cluster.counter("takes_in_doubt"), send(cluster, node, on_key(take))
+        cluster.world.run(delay_ms)
+        if client.replies():
+            break
+        cluster.muted.add(cluster.first)
+        began_ms = cluster.ports[node].monotonic_ms()
+        reply = reply_of(cluster, client)
+        if cluster.counter("takes_in_doubt") > doubts:
+            assert flat(reply) == wanted
+            times_ms.append(cluster.ports[node].monotonic_ms() - began_ms)
+        cluster.muted.clear()
+    assert times_ms and max(times_ms) < 700, times_ms
