@@ -89,13 +89,14 @@ def test_a_take_that_loses_its_turn_names_its_element(creation: str, take: str, 
 
 
 @pytest.mark.parametrize("late", [ForwardPut, TakeNotice])
-def test_a_take_that_was_reported_as_not_done_is_not_done_later(late: type) -> None:
+def test_an_attempt_that_was_given_up_is_not_done_later(late: type) -> None:
     cluster = Cluster(level=4)
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second if late is ForwardPut else cluster.first, (late, ForwardReply))
-    assert str(cluster.call(cluster.second, on_key("GETDEL @"))).startswith("UNAVAILABLE")
+    assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
+    cluster.call(cluster.second, on_key("SET @ next"))
     let_go()
-    assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"job"
+    assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"next"
 
 
 def test_a_silent_taker_leaves_the_element_to_other_clients() -> None:
@@ -186,10 +187,10 @@ def test_a_take_that_meets_a_change_to_conflicts_none_takes_nothing() -> None:
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second, ForwardPut)
     send(cluster, cluster.second, on_key("GETDEL @"))
-    cluster.call(cluster.first, "wait 1100; KV.BUCKET b conflicts=none")
+    cluster.call(cluster.first, on_key("wait 1100; SET @ next; KV.BUCKET b conflicts=none"))
     cluster.run_until(lambda: all(node.view.bucket(b"b").serialised for node in cluster.nodes.values()), "it changes")
     let_go()
-    assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"job"
+    assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"next"
 
 
 def test_level_3_sends_no_notice() -> None:

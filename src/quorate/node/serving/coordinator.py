@@ -359,7 +359,7 @@ class Coordinator:
         partition, placement = self.place(bucket, name, key)
         if changes and not remaining_ms:
             timeout_ms += 0 if request.timeout_ms else first_region_ms(self, request, placement)
-            request, reply = self.takers.open(request, reply) if takes_data(changes) else (request, reply)
+            request, reply = self.takers.open(request, reply, timeout_ms) if takes_data(changes) else (request, reply)
             reply = self.claims.following_up(request, timeout_ms, reply)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
         elsewhere = partition in self.filling.partitions and (

@@ -188,7 +188,7 @@ class ForwardOperation:
             self.coordinator.peers.requests.remind(self.id, remaining_ms if last_third else self.attempt_ms)
 
     def _is_settled_here(self) -> bool:
-        """True for a pop or GETDEL whose target has stopped after its notice. The client may not wait much longer."""
+        """True for a pop or GETDEL whose target has stopped, if this node can go on without it (`takers`)."""
         request, takers = self.request, self.coordinator.takers
         return type(request) is PutRequest and takers.can_settle(request) and self._has_stopped()
 

@@ -3,7 +3,8 @@
 The *taker* is the node that the client has asked. Before the key's coordinator stores the removal, it sends the taker
 a notice of what it is about to take, and waits for the answer. If the command then fails, the taker knows which:
 
-- It has had no notice. Nothing was taken, and it refuses a notice that comes later.
+- It has had no notice. Nothing was taken, and it refuses a notice that comes later. If there is time, it tries
+  once more.
 - It has had one. It finds out whether the data is its own (`doubts`). If it cannot, and below feature level 5, the
   outcome is unknown, and the failure carries the data (`Failure.taken`).
 
@@ -74,28 +75,29 @@ class Takers:
 
         return replace(request, taker=client), close
 
-    def open(self, request: PutRequest, reply: PutReply) -> tuple[PutRequest, PutReply]:
-        """`request` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
+    def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
+        """`asked` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
 
         A request that is repeated here keeps its taker.
         """
-        if request.taker in self._open or not self._has_notices(request):
-            return request, reply
-        has_left = _never if request.taker is None else self._clients.get(request.taker)
+        if asked.taker in self._open or not self._has_notices(asked):
+            return asked, reply
+        has_left = _never if asked.taker is None else self._clients.get(asked.taker)
         if has_left is None:  # It has had its reply, so its notice will be refused.
-            return request, reply
-        taker = self._new_taker(has_left)
+            return asked, reply
+        taker, clock = self._new_taker(has_left), self._coordinator.ports.clock
         self._open[taker] = None
-        request, since_ms = replace(request, taker=taker), self._coordinator.ports.clock.monotonic_ms()
-        ring = self._coordinator.view.ring
+        request, since_ms, ring = replace(asked, taker=taker), clock.monotonic_ms(), self._coordinator.view.ring
 
         def close(result: PutResult | Failure) -> None:
             notice = self._open.pop(taker)
             del self._clients[taker]
-            if isinstance(result, PutResult):
+            if isinstance(result, PutResult) or (notice is None and result.kind != "unknown"):
                 reply(result)
+            elif notice is None and not asked.timeout_ms and clock.monotonic_ms() < since_ms + timeout_ms * 2 / 3:
+                self._coordinator.put(replace(asked, timeout_ms=timeout_ms), reply)  # Only once.
             elif notice is None:
-                reply(Failure("unavailable", _NO_NOTICE, result.missing) if result.kind == "unknown" else result)
+                reply(Failure("unavailable", _NO_NOTICE, result.missing))
             elif notice.take is not None and (result.kind == "unknown" or result.message == KEEPS_CHANGING.message):
                 doubt = Doubt(self._coordinator, request, notice, since_ms, ring, has_left)
                 run(self._settled(doubt, request, notice), reply)
@@ -116,8 +118,10 @@ class Takers:
 
     def can_settle(self, request: PutRequest) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
-        notice = None if request.taker is None else self._open.get(request.taker)
-        return notice is not None and notice.take is not None and takes_data(request.changes)
+        if request.taker not in self._open or not takes_data(request.changes):
+            return False
+        notice = self._open[request.taker]
+        return notice is None or notice.take is not None
 
     async def _settled(self, doubt: Doubt, request: PutRequest, notice: Notice) -> PutResult | Failure:
         self._coordinator.ports.count("takes_in_doubt")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.messages import ForwardGet, ForwardPut, TakeNoticeReply
-from tests.regressions.test_pop_loses_its_element import TAKES
-from tests.unit.node.serving.test_doubts import flat, left_in_doubt, reply_of
+from tests.regressions.test_pop_loses_its_element import TAKES, faults_of
+from tests.unit.node.serving.test_doubts import flat, left_in_doubt
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.node.serving.test_takes import on_key
 from tests.unit.node.serving.test_turns import hold_back, send
@@ -81,20 +81,21 @@ def test_a_getdel_that_has_waited_for_its_register_takes_nothing() -> None:
 
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["second", "fallback"])
-def test_a_coordinator_that_stalls_after_its_notice_delays_the_reply_briefly(creation, take, wanted, origin) -> None:
-    cluster, times_ms = Cluster(), []
+@pytest.mark.parametrize("fault", ["coordinator stalls", "coordinator dies"])
+def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, origin, fault) -> None:
+    cluster = Cluster()
     node = getattr(cluster, origin)
+    begin, end = faults_of(cluster, node)[fault]
+    transmit = cluster.transmit
+    cluster.transmit = lambda sender, *rest: None if sender in cluster.muted else transmit(sender, *rest)
     for delay_ms in range(24):
-        cluster.call(node, on_key(f"DEL @; {creation}; wait 5000; PING"))
-        doubts, client = cluster.counter("takes_in_doubt"), send(cluster, node, on_key(take))
+        cluster.call(node, on_key(f"wait 5000; DEL @; {creation}; wait 10; PING"))
+        client = send(cluster, node, on_key(take))
         cluster.world.run(delay_ms)
-        if client.replies():
+        if replies := client.replies():
             break
-        cluster.muted.add(cluster.first)
-        began_ms = cluster.ports[node].monotonic_ms()
-        reply = reply_of(cluster, client)
-        if cluster.counter("takes_in_doubt") > doubts:
-            assert flat(reply) == wanted
-            times_ms.append(cluster.ports[node].monotonic_ms() - began_ms)
-        cluster.muted.clear()
-    assert times_ms and max(times_ms) < 700, times_ms
+        begin()
+        cluster.world.run(700)
+        assert [flat(reply) for reply in client.replies()] == [wanted], delay_ms
+        end()
+    assert replies and cluster.counter("takes_in_doubt"), "the fault has met every step"
