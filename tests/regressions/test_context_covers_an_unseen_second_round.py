@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from quorate.core import seen
 from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.causality.dotted_version_vectors import client_context
+from quorate.core.causality.dotted_version_vectors import client_context, without_unseen_rounds
 from quorate.core.cells import COUNTER
 from quorate.core.keyspace import storage_key
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, ENDED_MAX
@@ -21,7 +21,7 @@ from quorate.core.messages import Contested, Write
 from quorate.core.ranges import COUNT_MAX
 from quorate.core.record import Context, Record, Sibling
 from quorate.core.record_types import Mark
-from quorate.core.store import GetResult, KeysRequest, PutRequest, PutResult
+from quorate.core.store import GetResult, KeysRequest, PutRequest, PutResult, written_context
 from quorate.node.serving.get_operation import result_of
 from tests.regressions.held_messages import HoldingCluster
 
@@ -92,3 +92,9 @@ def test_the_largest_context_with_siblings_fits_into_a_token() -> None:
 def test_the_tokens_of_a_register_stay_as_clients_have_them() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
+
+
+def test_the_context_of_a_write_of_cells_names_only_the_siblings_that_it_has_seen() -> None:
+    record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
+    second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
+    assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}

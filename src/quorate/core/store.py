@@ -21,6 +21,7 @@ from quorate.core.causality.dotted_version_vectors import (
     kind_of,
     live_siblings,
     own_expiry_ms,
+    with_shown,
 )
 from quorate.core.cells import (
     COUNTER,
@@ -234,9 +235,10 @@ def context_with_totals(record: Record, name: int) -> Context:
 
 def written_context(record: Record | None, name: int) -> Context:
     """The context after a write of cells. Clients get none for a write of a collection, so that needs no totals."""
-    if record is None or not record.cells or record.cells[-1].name > COUNTER:
+    if record is None:
         return context_of(record, name)
-    return context_with_totals(record, name)
+    is_counter = bool(record.cells) and record.cells[-1].name <= COUNTER
+    return with_shown(context_with_totals(record, name) if is_counter else context_of(record, name), record.siblings)
 
 
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
