@@ -69,12 +69,13 @@ def test_a_retry_leaves_later_writes_alone(conflicts: str, kind: str, later: str
     assert cluster.held() == before
 
 
-def test_a_register_is_not_put_twice_within_one_call() -> None:
-    cluster = Cluster("conflicts=none")
-    cluster.attempt("list")
-    assert cluster.call(cluster.second, "LPOP b:k") == b"f"
-    assert FORGOTTEN in str(cluster.attempt("list", 100))
-    assert cluster.call(cluster.second, "LRANGE b:k 0 -1") == [b"a"]
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_an_immediate_retry_is_not_applied_twice_either(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.attempt("set")
+    assert cluster.call(cluster.second, "SREM b:k f") == 1
+    assert FORGOTTEN in str(cluster.attempt("set", 100))
+    assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"a"]
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
@@ -119,7 +120,7 @@ def test_a_resumed_import_keeps_later_writes(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
     with pytest.raises(Killed):
         run_import(tmp_path, Calls(cluster, last=5))
-    cluster.call(1, "HINCRBY b:changed f 5; DEL b:deleted; wait 3000; PING")
+    cluster.call(1, "HINCRBY b:changed f 5; DEL b:deleted")
 
     progress = run_import(tmp_path, Calls(cluster))
 

@@ -5,10 +5,11 @@ undo every write since. So a retry reads the key first, and is applied only if i
 
 - The key's latest write is older than the first attempt, by more than clocks may differ.
 - The key holds exactly this value, with the lifetime that an attempt would have given it.
-- In an always-writable bucket, the call that sent the first attempt has not returned. Every write since is concurrent
-  with the put, as for strings (`node.serving.repeats`).
 
 Otherwise the outcome is unknown.
+
+Rejected: applying every young retry in an always-writable bucket, as concurrent with the writes since. An import that
+is resumed within seconds looks the same.
 """
 
 from __future__ import annotations
@@ -30,8 +31,6 @@ from quorate.data.failures import Failed
 from quorate.data.session import Session
 from quorate.data.typed_values import as_sibling, as_typed_put
 
-_CALL_MS_MIN: Final = 2_000
-"""A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 _EXPIRY_SLACK_MS: Final = 5_000
 """A ttl is rounded to seconds, and counts from the arrival of its attempt."""
 _CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
@@ -43,7 +42,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     # A node that does not serve cannot tell, and refuses the put as unavailable.
     is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
     write = await _as_changes(session, request, session.now_ms(), is_register)
-    if not _may_undo_writes(request, is_register):
+    if not _may_undo_writes(request):
         return await session.put(write)
     found = await _read(session, request)
     if not _is_untouched(session, request, found, is_register):
@@ -63,12 +62,12 @@ async def _as_changes(session: Session, request: PutRequest, now_ms: int, is_reg
     return await slices.stepped(session, as_typed_put(request, now_ms, is_register))
 
 
-def _may_undo_writes(request: PutRequest, is_register: bool) -> bool:
+def _may_undo_writes(request: PutRequest) -> bool:
     if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
         return False
-    if request.age_ms >= AGE_ASSUMED or bucket_name(request.bucket) != request.bucket:
-        return False  # That client marks first attempts too, and only a load writes a staged bucket generation.
-    return is_register or age_of(request) > max(_CALL_MS_MIN, 2 * request.timeout_ms)
+    if request.age_ms >= AGE_ASSUMED:
+        return False  # That client marks its first attempts too.
+    return bucket_name(request.bucket) == request.bucket  # Only a load writes a staged bucket generation.
 
 
 async def _read(session: Session, request: PutRequest) -> GetResult:
