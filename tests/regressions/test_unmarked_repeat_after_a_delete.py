@@ -18,3 +18,16 @@ def test_it_is_done_and_the_value_stays_deleted(conflicts: str, removal: str) ->
         assert kind_of(cluster.put(node, KEY, b"first", operation=7)) == "done"
         assert kind_of(cluster.put(node, KEY, b"other", operation=7)) == "caller"
     assert cluster.values(1, KEY) == []
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_its_outcome_is_unknown_if_no_node_remembers_the_value(conflicts: str) -> None:
+    cluster = Cluster(3, conflicts)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.do(1, "DEL b:k")
+    for node in (1, 2, 3):
+        cluster.stop(node)
+        cluster.resume(node)
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7)) == "unknown"
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "done"
+    assert cluster.values(1, KEY) == []

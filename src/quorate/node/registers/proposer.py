@@ -516,6 +516,8 @@ class RegisterOperation:
             return Failure("unknown", FORGOTTEN)
         if request.operation in listed and recent.has_proposed(key, request):
             request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
+        elif recent.cannot_compare(key, value.record, listed, request):
+            return Failure("unknown", FORGOTTEN)
         result = _applied(value, request)
         if value.record is not None:
             recent.note_register(key, listed, value.record, value.operations)

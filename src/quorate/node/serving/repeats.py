@@ -64,6 +64,8 @@ def judge(
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):
         return Failure("unknown", BESIDE_CELLS)
+    if recent.cannot_compare(key, record, (), request):
+        return Failure("unknown", FORGOTTEN)
     if not request.repeated or shows(record, request.operation):
         return None
     if not is_within_call(request) and _is_cut_off(coordinator, placement, request):

@@ -161,6 +161,19 @@ class RecentOperations:
             return not request.repeated
         return not shows(record, request.operation)
 
+    def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
+        """True if `request` is not marked, and has the id of a replaced write that may have had the same value.
+
+        It is a repeat that was done, or another write that must be refused. `listed`: the ids that a register lists.
+        """
+        operation = request.operation
+        if request.repeated or record is None:
+            return False
+        is_replaced = has_ended(record, operation) or (operation in listed and not shows(record, operation))
+        if not is_replaced:
+            return False
+        return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
+
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
         """True if an earlier attempt at the repeat `request` may be in the history of `record`, which does not show it.
 
