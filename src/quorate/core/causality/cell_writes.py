@@ -417,6 +417,8 @@ class CellWrite:
         if before is not None:
             assert isinstance(before, bytes)
             if read.greatest_bytes([before, after]) == before:
+                # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
+                self.changed |= self.event.expiry_after_write() != self.event.expiry_ms
                 return 0
         self._written[name] = [*(cell for cell in cells if cell.actor != self._actor), self.event.cell(name, after)]
         self.changed = True

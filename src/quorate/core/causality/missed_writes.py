@@ -123,6 +123,8 @@ class FirstEvent:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
             self._correct_sketch(second, requests, informed.event.found.cells)
+            # Elements that raised nothing in the first event are not in its sketch, and the key may have lost them.
+            replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True

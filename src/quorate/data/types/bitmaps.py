@@ -14,6 +14,7 @@ from quorate.core.errors import CallerError
 from quorate.core.store import PutRequest
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import strings
@@ -104,11 +105,19 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
+        restarts_ttl = await _has_buckets_lifetime(inside, key)
         results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_TURN)
-        await strings.edit(inside, key, lambda _: bytes(value), creates=True)
+        await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
 
     return await atomically(session, [key], change)
+
+
+async def _has_buckets_lifetime(session: Session, key: Key) -> bool:
+    """True if a write changes the key's expiry, even one that leaves all bits as they are."""
+    found = await session.get(key)
+    expires = any(one.expiry_ms for one in found.siblings)
+    return found.own_expiry_ms == BUCKET and (expires or bool(session.store.bucket_properties(key[0]).ttl))
 
 
 def _number(value: bytes | bytearray, field: Field) -> int:

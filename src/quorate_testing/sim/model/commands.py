@@ -154,6 +154,9 @@ def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
     # Adding what is there still wins over a concurrent removal. It need not count as a write otherwise.
     if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
         return 0
+    if old == value and type == HYPERLOGLOG and key.choose.maybe():
+        key.changed()  # It only restarts the bucket's `ttl`.
+        return 0
     key.remove(type, name)
     key.add(type, name, value)
     key.changed()
