@@ -50,6 +50,7 @@ from quorate.core.generations import holds_values
 from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
 from quorate.core.numbers import amount_of, number_of, refuse_overflow, text_of, total
+from quorate.core.ranges import COUNT_MAX
 from quorate.core.record_types import (
     VALUE,
     Actor,
@@ -69,6 +70,8 @@ from quorate.core.sums import marks_for, run_of, without_marked
 _name: Final = attrgetter("name")
 _CELL_BYTES: Final = 40
 """What a cell takes beside its name, and beside a value of more than a few bytes."""
+_FLOAT_INTEGERS_END: Final = 1 << 53
+"""A float holds every integer below this."""
 _NO_INTEGER: Final = {
     read.COUNTER: "value is not an integer or out of range",
     read.HASH: "hash value is not an integer",
@@ -82,6 +85,19 @@ def _added(score: float, amount: float) -> float:
     if isnan(new):
         raise CallerError("resulting score is not a number (NaN)")
     return new
+
+
+def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
+    """A partial sum to which `amount` was added, as a cell holds it. Raises `CallerError` if it cannot."""
+    refuse_overflow(sum_)
+    if isinstance(sum_, int):
+        return sum_
+    if abs(sum_) >= _FLOAT_INTEGERS_END:  # A float would round whole increments away.
+        if sum_ == int(sum_) and abs(sum_) <= COUNT_MAX:
+            return int(sum_)
+        if isinstance(amount, int):
+            raise CallerError("increment or decrement would overflow")
+    return float(sum_)
 
 
 def _size_of(name: bytes, value: StoredValue) -> int:
@@ -110,6 +126,7 @@ class CellWrite:
         self._limits = (CELLS_MAX, CELLS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
         self._record = record if record is not None else Record({}, [])
         self.event = event = CellEvent(self._record, actor, time, now_ms, rules or Rules())
+        self._linear = rules is not None and rules.linear
         self._actor = actor
         self._counter = event.counter
         self._last_counter = event.counter
@@ -345,8 +362,7 @@ class CellWrite:
             self._written[name] = [self.event.cell(name, text_of(number))]
         else:
             sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
-            refuse_overflow(sum_)
-            self._write_sum(name, cells, own, amount_of(sum_))
+            self._write_sum(name, cells, own, _stored_sum(sum_, amount))
         self.changed = True
         return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
@@ -361,6 +377,8 @@ class CellWrite:
             self._reset(name, [self.event.cell(name, read.score_of(score))])
         else:
             self._write_sum(name, cells, own, added)
+            if self._linear and self._value(self._written[name]) != score:  # The partial sum has rounded otherwise.
+                self._reset(name, [self.event.cell(name, read.score_of(score))])
         self.changed = True
         after = self._value(self._written[name])  # The last digit may be another one than that of `score`.
         assert isinstance(after, float)
