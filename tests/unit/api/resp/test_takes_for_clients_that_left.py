@@ -99,3 +99,13 @@ def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, orig
         assert [flat(reply) for reply in client.replies()] == [wanted], delay_ms
         end()
     assert replies and cluster.counter("takes_in_doubt"), "the fault has met every step"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("creation", ["INCRBY @ 5", "SET @ 2; INCRBY @ 3"])
+def test_a_delete_with_a_context_can_be_repeated_anywhere_and_keeps_later_increments(conflicts, creation) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    context, rows = cluster.call(cluster.first, on_key(f"{creation}; KV.GET @"))
+    for count, node in enumerate(2 * list(cluster.nodes), 1):
+        assert isinstance(cluster.call(node, on_key(f"INCR @; KV.DEL @ CTX {context.decode()}")), bytes)
+        assert (rows[0][0], int(cluster.call(node, on_key("GET @")))) == (b"5", count)
