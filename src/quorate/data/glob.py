@@ -15,7 +15,8 @@ from functools import cached_property
 from typing import Final
 
 _STARS: Final = re.compile(rb"\*+")
-_PLAIN: Final = re.compile(rb"[^*?\[\\]*")
+_LITERAL: Final = re.compile(rb"(?:[^*?\[\\]+|\\.?)*+", re.DOTALL)
+_ESCAPED: Final = re.compile(rb"\\(.)", re.DOTALL)
 _SPECIAL: Final = re.compile(rb"[?\[\\]")
 """The special bytes other than `*`."""
 
@@ -49,20 +50,8 @@ Glob = list[_Segment]
 
 def literal_prefix(pattern: bytes) -> bytes:
     """What every matching text begins with."""
-    found = bytearray()
-    at = 0
-    while at < len(pattern) and pattern[at] not in b"*?[":
-        if pattern[at] == ord("\\") and at + 1 < len(pattern):
-            at += 1
-        found.append(pattern[at])
-        at += 1
-    return bytes(found)
-
-
-def plain_prefix(pattern: bytes) -> bytes:
-    """`literal_prefix` up to the first backslash, which needs no loop."""
-    found = _PLAIN.match(pattern)
-    return found[0] if found else b""
+    found = _LITERAL.match(pattern)
+    return b"".join(_ESCAPED.split(found[0])) if found else b""
 
 
 def compile_glob(pattern: bytes) -> Glob:

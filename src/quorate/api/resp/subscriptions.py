@@ -18,7 +18,7 @@ from quorate.core import limits
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import split_name
 from quorate.core.users import ANY, Account
-from quorate.data.glob import Glob, compile_glob, literal_prefix, matches, plain_prefix
+from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -130,7 +130,7 @@ class Subscriptions:
         self.to_keyspace += name.startswith(_KEYSPACE)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         if kind == PATTERN and name not in self._prefixes:
-            self._prefixes[name] = plain_prefix(name)
+            self._prefixes[name] = literal_prefix(name)
 
     def remove(self, subscriber: Subscriber, kind: int, name: bytes) -> None:
         if name not in subscriber.names[kind]:
