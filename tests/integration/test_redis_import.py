@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from redis import Redis
 
+from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Source
-from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.main import run
 from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
@@ -131,15 +131,15 @@ def test_an_interrupted_import_of_a_redis_cluster_resumes(
     for key in keys:
         (first if first.execute_command("CLUSTER", "KEYSLOT", key) < 8192 else second).set(key, key)
     batches: list[list[bytes]] = []
-    copy = Transfer.copy
+    copy = Copier.copy
 
-    def interrupted(self: Transfer, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
+    def interrupted(self: Copier, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
         batches.append(batch)
         if len(batches) == 4:
             raise KeyboardInterrupt
         return copy(self, batch, persist)
 
-    monkeypatch.setattr(Transfer, "copy", interrupted)
+    monkeypatch.setattr(Copier, "copy", interrupted)
     assert run_import(f"redis://127.0.0.1:{port}")[0] == 130
     code, result = run_import(f"redis://127.0.0.1:{port}")
     assert (code, result["imported"], result["compared"], result["updated"]) == (0, 200, 200, 0)
@@ -194,14 +194,14 @@ def test_the_copy_stays_if_redis_restarts_without_its_data(
 ) -> None:
     (redis, port), (_, empty_port) = start_redis(), start_redis()
     redis.set("restarted:a", "milk")
-    copy, connect, restarted = Transfer.copy, Source._connect, []
+    copy, connect, restarted = Copier.copy, Source._connect, []
 
-    def restarting(self: Transfer, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
+    def restarting(self: Copier, batch: list[bytes], persist: bool = False) -> dict[bytes, str]:
         refused = copy(self, batch, persist)
         restarted.append(redis.client_kill_filter(_type="normal"))
         return refused
 
-    monkeypatch.setattr(Transfer, "copy", restarting)
+    monkeypatch.setattr(Copier, "copy", restarting)
     monkeypatch.setattr(Source, "_connect", lambda self, to: connect(self, (to[0], empty_port) if restarted else to))
     code, error = run_import(f"redis://127.0.0.1:{port}")
     assert (code, client_of(shared_cluster).get("restarted:a")) == (1, b"milk")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from quorate.cli.import_export.redis.copier import KEY_WORDS_MAX, _Writes
 from quorate.cli.import_export.redis.servers import Server
-from quorate.cli.import_export.redis.transfer import KEY_WORDS_MAX, _Writes
 
 
 class Recorder(Server):

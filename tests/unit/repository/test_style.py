@@ -23,7 +23,7 @@ PATIENT_FILES = frozenset(
         "src/quorate/server/directory/data_directory.py",
         "src/quorate/cli/connections/cluster_link.py",
         "src/quorate/cli/connections/link.py",
-        "src/quorate/cli/import_export/redis/transfer.py",
+        "src/quorate/cli/import_export/redis/copier.py",
     }
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks

@@ -24,10 +24,10 @@ from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.tls import encrypted
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.journal import Journal, Position
 from quorate.cli.import_export.redis.servers import RESHARDED, Command, Server
 from quorate.cli.import_export.redis.source import Shard, Source
-from quorate.cli.import_export.redis.transfer import Transfer
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, Settings
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
@@ -115,9 +115,7 @@ class _Migration:
         self._journal = journal
         self._report = report
         self._batch = settings.concurrency * KEYS_PER_REQUEST
-        self._transfers = {
-            shard: Transfer(shard, targets[shard.database], settings.patience_s) for shard in source.shards
-        }
+        self._copiers = {shard: Copier(shard, targets[shard.database], settings.patience_s) for shard in source.shards}
         self._result = Result()
         self.examples: list[str] = []
 
@@ -138,12 +136,12 @@ class _Migration:
         return self._result
 
     def _copy(self, shard: Shard, show: Callable[[float, str], None]) -> None:
-        position, transfer = self._journal.position, self._transfers[shard]
+        position, copier = self._journal.position, self._copiers[shard]
         name = f"{shard.address[0]}:{shard.address[1]}/{shard.database}"
         while (cursor := position.cursors.get(name, "0")) is not None:
-            following, keys = transfer.scan(cursor, self._batch)
+            following, keys = copier.scan(cursor, self._batch)
             self._journal.save(shard.database, keys)
-            position.copied += len(keys) - len(transfer.copy(keys))
+            position.copied += len(keys) - len(copier.copy(keys))
             position.cursors[name] = None if following == "0" else following
             show(position.copied, f"{position.copied} keys copied")
         self._journal.save()
@@ -153,17 +151,17 @@ class _Migration:
             by_shard: dict[Shard, list[bytes]] = {}
             for key in keys:
                 by_shard.setdefault(self._source.shard_of(database, key), []).append(key)
-            self._result.deleted += sum(self._transfers[shard].remove_deleted(own) for shard, own in by_shard.items())
+            self._result.deleted += sum(self._copiers[shard].remove_deleted(own) for shard, own in by_shard.items())
             show(0, f"looking for deleted keys: {self._result.deleted} found")
 
     def _compare(self, shard: Shard, show: Callable[[float, str], None]) -> None:
-        result, transfer, cursor = self._result, self._transfers[shard], ""
+        result, copier, cursor = self._result, self._copiers[shard], ""
         while cursor != "0":
-            cursor, keys = transfer.scan(cursor or "0", self._batch)
-            if changed := transfer.differing(keys):
+            cursor, keys = copier.scan(cursor or "0", self._batch)
+            if changed := copier.differing(keys):
                 self._journal.save(shard.database, changed)
-                reasons = transfer.copy(changed, persist=True)
-                reasons |= dict.fromkeys(transfer.differing([k for k in changed if k not in reasons]), STILL_DIFFERS)
+                reasons = copier.copy(changed, persist=True)
+                reasons |= dict.fromkeys(copier.differing([k for k in changed if k not in reasons]), STILL_DIFFERS)
                 result.updated += len(changed) - len(reasons)
                 for key, why in reasons.items():
                     self._reject(shard.database, key, why)

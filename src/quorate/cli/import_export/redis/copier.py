@@ -33,7 +33,7 @@ class Summary(NamedTuple):
     expires_ms: int
 
 
-class Transfer:
+class Copier:
     """From one shard to the same database of the cluster. Raises `Unavailable` after `patience_s` without progress."""
 
     def __init__(self, shard: Shard, target: Server, patience_s: float) -> None:
