@@ -67,6 +67,7 @@ from quorate.server.network.listeners import BACKLOG, bind
 from quorate.server.network.logins import make_logins
 from quorate.server.network.peer_certificate import PeerCertificate, peer_tls
 from quorate.server.runtime.compactor import Compactor
+from quorate.server.runtime.first_connections import wait_for_peers
 from quorate.server.runtime.loop_lag import LoopLag
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
 from quorate.server.runtime.recorder import Recorder
@@ -276,8 +277,7 @@ class NodeProcess:
         recorder = _record_activity(node, resp, http, backups)
         lag = LoopLag(loop)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
-        transport.set_members(node.ring().members, node.ring().departed)
-        await transport.start()
+        await self._connect_peers(node, transport)
         connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
@@ -293,6 +293,11 @@ class NodeProcess:
             backups.stop()
         await copy.written()
         node.stop()  # Last: the hash trees that it saves must stay true.
+
+    async def _connect_peers(self, node: Node, transport: TcpTransport) -> None:
+        transport.set_members(node.ring().members, node.ring().departed)
+        await transport.start()
+        await wait_for_peers(node, self._stopping)
 
     def _watch_store(self, node: Node) -> None:
         if self._store is not None and self._healing is not None:
