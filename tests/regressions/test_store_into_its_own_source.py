@@ -2,9 +2,208 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
-from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key, race
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.pages.adoption import is_builder
+from quorate.data.database import Database
+from quorate.data.session import Session
+from quorate.data.types import in_place
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key, race
+
+SETS = "SADD @ a b c; SADD @d b e"
+SCORES = "ZADD @ 10 m 20 k; ZADD @d 1 m 2 n"
+HALVE = "ZUNIONSTORE @ 2 @ @d WEIGHTS 0.5 1"
+MERGING = [
+    (SETS, "SUNIONSTORE @ @ @d", "SADD @ x", ["a b c e x"]),
+    (SETS, "SUNIONSTORE @ @d @", "SREM @ a", ["b c e"]),
+    (SETS, "SUNIONSTORE @ @ @d", "DEL @", ["", "b e"]),
+    (SETS, "SINTERSTORE @ @ @d", "SREM @ b", [""]),
+    (SETS, "SINTERSTORE @ @ @d", "SADD @ e", ["b e"]),
+    (SETS, "SDIFFSTORE @ @ @d", "SREM @ a", ["c"]),
+    (SETS, "SDIFFSTORE @ @ @d", "SADD @ x", ["a c x"]),
+    (SETS, "SDIFFSTORE @ @d @", "SADD @ x", ["e", "e x"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["k=20 m=111 n=2"]),
+    (SCORES, "ZUNIONSTORE @ 2 @d @", "ZINCRBY @ 100 n", ["k=20 m=11 n=102"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZREM @ k", ["m=11 n=2"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZADD @ 5 m", ["k=20 m=5 n=2", "k=20 m=6 n=2"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZUNIONSTORE @ 2 @ @d WEIGHTS 1 3", ["k=20 m=14 n=8"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d AGGREGATE MAX", "ZINCRBY @ 100 m", ["k=20 m=110 n=2"]),
+    (SCORES, "ZUNIONSTORE @ 2 @ @d AGGREGATE MIN", "ZINCRBY @ 100 k", ["k=120 m=1 n=2"]),
+    (SCORES, "ZINTERSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
+    (SCORES, "ZDIFFSTORE @ 2 @ @d", "ZINCRBY @ 100 k", ["k=120"]),
+    (SCORES, "ZRANGESTORE @ @ -1 -1", "ZINCRBY @ 100 k", ["k=120"]),
+    (SCORES, "ZRANGESTORE @ @ 10 +inf BYSCORE", "ZREM @ k", ["m=10"]),
+    (SCORES, HALVE, "ZINCRBY @ 100 m", ["k=10 m=56 n=2", "k=10 m=106 n=2"]),
+    ("ZINCRBY @ 10 m; ZADD @d 1 m", HALVE, "ZINCRBY @ 100 m", ["m=56", "m=106"]),
+    ("ZINCRBY @ 10 m; ZADD @d 1 m", "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
+]
+"""What the keys hold, a store, a concurrent write, and the results of their two orders. They hold across partitions."""
+ORDERED = [
+    (SCORES, "ZINTERSTORE @ 2 @ @d", "ZREM @ m", [""]),
+    (SCORES, HALVE, "ZREM @ k", ["m=6 n=2"]),
+    (SCORES, HALVE, "ZADD @ 8 k", ["k=4 m=6 n=2", "k=8 m=6 n=2"]),
+    (SCORES, HALVE, HALVE, ["k=5 m=4 n=3"]),
+    (SETS, "ZUNIONSTORE @ 2 @ @d", "SREM @ a", ["b=2 c=1 e=1", "a=1 b=2 c=1 e=1"]),
+]
+"""The same for writes that conflict unless one coordinator orders them."""
+
+
+class Regions(MembershipCluster):
+    """Odd nodes are in one region and even nodes in another, 60 ms away."""
+
+    call = Cluster.call
+
+    def __init__(self) -> None:
+        places = {node: "eu" if node % 2 else "us" for node in range(1, 7)}
+        super().__init__(6, anti_entropy=True, regions=("eu", "us"), places=places)
+        self.world.run(5_000)
+
+    def transmit(self, sender: int, target: int, message: Any) -> None:
+        if sender % 2 == target % 2:
+            super().transmit(sender, target, message)
+        else:
+            self.world.at(60, lambda: MembershipCluster.transmit(self, sender, target, message))
+
+
+def held(cluster: Any, node: int, number: int) -> str:
+    """The members with a name of one letter."""
+    if isinstance(cluster.call(node, on_key(number, "ZCARD @")), Exception):
+        names = cluster.call(node, on_key(number, "SMEMBERS @"))
+        return " ".join(sorted(name.decode() for name in names if len(name) == 1))
+    words = [word.decode() for word in cluster.call(node, on_key(number, "ZRANGE @ 0 -1 WITHSCORES"))]
+    pairs = zip(words[::2], words[1::2], strict=True)
+    return " ".join(sorted(f"{name}={score}" for name, score in pairs if len(name) == 1))
+
+
+def filled(creation: str, count: int) -> str:
+    """Both keys get `count` more members with low scores."""
+    score = "0 " if creation.startswith("Z") else ""
+    members = " ".join(f"{score}x{number}" for number in range(count))
+    return creation + "".join(f"; {'ZADD' if score else 'SADD'} {key} {members}" for key in ("@", "@d") if count)
+
+
+@pytest.mark.parametrize(("conflicts", "more"), [("siblings", 0), ("lww", 0), ("siblings", 300)])
+def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
+    cluster, number, wrong = Cluster(f"conflicts={conflicts}"), 0, []
+    for creation, store, write, right in MERGING + ORDERED:
+        for delay_ms in (4, 6) if more else range(1, 9):
+            number += 1
+            cluster.call(cluster.first, on_key(number, filled(creation, more)))
+            sent = (3, cluster.second, on_key(number, store)), (delay_ms, cluster.first, on_key(number, write))
+            assert isinstance(race(cluster, *sent)[0], int)
+            if (found := held(cluster, cluster.first, number)) not in right:
+                wrong.append((store, write, delay_ms, found))
+    assert not wrong
+
+
+@pytest.mark.parametrize("more", [0, 300])
+def test_a_store_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
+    cluster = Cluster()
+    apart(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
+    found = [(held(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
+    assert [(result, case) for result, case in found if result not in case[3]] == []
+
+
+def test_a_store_keeps_the_writes_of_another_region() -> None:
+    cluster: Any = Regions()
+    for number, (creation, store, write, right) in enumerate(MERGING):
+        cluster.call(1, on_key(number, creation + "; wait 200"))
+        race(cluster, (0, 1, on_key(number, write)), (20, 2, on_key(number, store)))
+        cluster.world.run(600)
+        assert held(cluster, 1, number) == held(cluster, 2, number), (store, write)
+        assert held(cluster, 1, number) in right, (store, write)
+
+
+def test_a_store_needs_no_other_region() -> None:
+    cluster: Any = Regions()
+    for number, (creation, _, _, _) in enumerate(MERGING):
+        cluster.call(1, on_key(number, creation))
+    cluster.world.run(500)
+    Cluster.part(cluster, 2, 4, 6)
+    for number, (_, store, _, _) in enumerate(MERGING):
+        assert isinstance(cluster.call(2, on_key(number, store)), int), store
+
+
+STORES = [
+    *dict.fromkeys((creation, store) for creation, store, _, _ in MERGING + ORDERED),
+    *[(SETS, f"{name}STORE @ {keys}") for name in ("SUNION", "SINTER", "SDIFF") for keys in ("@", "@ @", "@ @e")],
+    *[(SCORES, f"{name}STORE @ {keys}") for name in ("ZUNION", "ZINTER", "ZDIFF") for keys in ("2 @ @", "2 @d @")],
+    (SCORES, "ZINTERSTORE @ 2 @ @d WEIGHTS 3 40 AGGREGATE MAX"),
+    (SCORES, "ZUNIONSTORE @ 3 @ @d @ WEIGHTS 3 40 2 AGGREGATE MIN"),
+    (SCORES, "ZUNIONSTORE @ 1 @ WEIGHTS 0"),
+    (SCORES, "ZRANGESTORE @ @ 5 9"),
+    (SCORES, "SUNIONSTORE @ @ @d"),
+    (SETS, "ZINTERSTORE @ 2 @ @e"),
+    ("SADD @d a", "SUNIONSTORE @ @ @d"),
+    ("SADD @d a", "SINTERSTORE @ @ @d"),
+    ("SET @ a", "ZUNIONSTORE @ 1 @"),
+    ("ZADD @ inf m 1 k; ZADD @d -inf m inf k", "ZUNIONSTORE @ 2 @ @d"),
+    ("ZADD @ 1e17 m; ZINCRBY @ -1e17 m; ZADD @d 1 m", "ZUNIONSTORE @ 2 @ @d"),
+]
+
+
+@pytest.mark.parametrize("level", [3, FEATURE_LEVEL_MAX])
+@pytest.mark.parametrize("ttl_s", [0, 300])
+@pytest.mark.parametrize("lifetime", ["", "; EXPIRE @ 100", "; PERSIST @"])
+def test_the_result_is_that_of_a_store_into_another_key(level: int, ttl_s: int, lifetime: str) -> None:
+    cluster = Cluster(f"ttl={ttl_s}", level=level)
+    for number, (creation, _) in enumerate(STORES):
+        cluster.call(cluster.first, on_key(number, creation + lifetime))
+    cluster.world.run(10_000)
+    for number, (_, store) in enumerate(STORES):
+        results = []
+        for target in (1_000 + number, number):
+            reply = cluster.call(cluster.second, on_key(number, store.replace("@", on_key(target, "@"), 1)))
+            ttl = cluster.call(cluster.first, on_key(target, "TTL @"))
+            results.append((str(reply), None if isinstance(reply, Exception) else (held(cluster, 1, target), ttl)))
+        assert results[0] == results[1], store
+
+
+def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() -> None:
+    cluster, found = Cluster(), set()
+    for number in range(1, 15):
+        cluster.call(cluster.first, on_key(number, f"{SETS}; PEXPIRE @ {number}"))
+        reply = cluster.call(cluster.second, on_key(number, "SUNIONSTORE @ @ @d; wait 50"))
+        found.add((reply, held(cluster, cluster.first, number)))
+    assert found == {(2, "b e"), (4, "a b c e")}
+
+
+def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
+    cluster = Cluster()
+    for number in range(1, 9):
+        cluster.call(cluster.first, on_key(number, "PFADD @ a b c; PFADD @d e"))
+        race(cluster, (3, 1, on_key(number, "PFMERGE @ @ @d")), (number, cluster.first, on_key(number, "DEL @")))
+        assert cluster.call(cluster.first, on_key(number, "PFCOUNT @")) <= 1
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize(("store", "kept"), [("ZUNIONSTORE @ 2 @ @d", "k=20 m=111 n=2"), ("ZDIFFSTORE @ 2 @ @", "")])
+def test_a_store_that_is_too_large_for_one_edit_begins_again(
+    store: str, kept: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(in_place, "CELLS_MAX", 1)
+    cluster = Cluster()
+    for number in range(3, 6):
+        cluster.call(cluster.first, on_key(number, filled(SCORES, 200)))
+        sent = (3, cluster.second, on_key(number, store)), (number, cluster.first, on_key(number, "ZINCRBY @ 100 m"))
+        assert race(cluster, *sent)[1] == b"110"
+        assert held(cluster, cluster.first, number) == kept
+
+
+def test_a_store_that_begins_again_does_not_lengthen_the_clock() -> None:
+    cluster = Cluster(level=3)
+    cluster.call(cluster.first, on_key(0, SCORES))
+    for delay_ms in range(1, 9):
+        race(cluster, (3, cluster.second, on_key(0, HALVE)), (delay_ms, cluster.first, on_key(0, "ZINCRBY @ 1 m")))
+    results: list[Any] = []
+    session = Session(Database(cluster.nodes[1], cluster.ports[1], cluster.ports[1], lambda: 0.5))
+    session.run(session.get((b"b", b"{k}0")), results.append)
+    cluster.world.run(50)
+    assert sum(map(is_builder, results[0].context.clock)) == 1
 
 
 @pytest.mark.parametrize("members", [1, 2_000])

@@ -36,10 +36,14 @@ _FOLLOWING_ROUNDS_MAX: Final = 8
 _GONE: Final = Failure("unavailable", "the client has disconnected")
 
 
+def builder_of(session: Session) -> Builder | None:
+    transactions = None if session.in_script else session.database.store.transactions()
+    return None if transactions is None else transactions.builder()
+
+
 def builder_for(session: Session, members: int, size_bytes: int = 0) -> Builder | None:
     """None: a collection of this size is written in one step."""
-    transactions = None if session.in_script else session.database.store.transactions()
-    builder = None if transactions is None else transactions.builder()
+    builder = builder_of(session)
     return builder if builder is not None and (members > builder.fanout**2 or size_bytes > MIB) else None
 
 
@@ -115,17 +119,26 @@ async def _target(session: Session, key: Key) -> GetResult:
 
 
 async def of_members(
-    session: Session, builder: Builder, key: Key, kind: bytes, members: list[tuple[bytes, CellValue]]
+    session: Session,
+    builder: Builder,
+    key: Key,
+    kind: bytes,
+    members: list[tuple[bytes, CellValue]],
+    read: GetResult | None = None,
 ) -> Adoption:
-    """A tree for `key` with these different members. The list may be emptied."""
-    build = _Build(session, builder, key, await _target(session, key))
+    """A tree for `key` with these different members. The list may be emptied.
+
+    If the key was `read`, the tree can replace only that version.
+    """
+    require(session.account, Need.WRITE, key[0])
+    build = _Build(session, builder, key, read or await _target(session, key))
     members = await slices.in_order(session, members)
     members.reverse()
     while members:
         await build.do(build.adding([(kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]]))
         del members[-_MEMBERS_PER_STEP:]
     await build.complete()
-    return build.adoption()
+    return build.adoption(None if read is None else read.context.clock)
 
 
 class Copy:

@@ -97,6 +97,10 @@ class Builder(Protocol):
         """A tree for the storage key that was just read with this clock and HLC time."""
         ...
 
+    def discard(self, key: bytes, refused: Adoption) -> None:
+        """No replica has this tree, so the next one can use its dot. A new actor would lengthen the key's clock."""
+        ...
+
     def keep(self, pages: PageSet) -> None:
         """Keep the `roots` of a reader for some more seconds."""
         ...

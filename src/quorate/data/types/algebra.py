@@ -7,11 +7,12 @@ from enum import Enum, auto
 from typing import Final, Generic, TypeVar
 
 from quorate.core.record_types import Cells
+from quorate.core.store import GetResult
 from quorate.data import paged_reads, slices
-from quorate.data.keys import Key
+from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
-from quorate.data.types import cells
+from quorate.data.types import cells, in_place
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Cells]]
@@ -103,11 +104,67 @@ async def store(
     outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
     if not outside or target in outside or target not in keys:
         return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
-    earlier: dict[Key, list[Cells]] = {key: [] for key in outside}
-    for key, found in zip(outside, await cells.get_all(session, outside, kinds), strict=True):
-        await paged_reads.each_part(session, paged_reads.members_in(session, key, found), earlier[key].append)
+    earlier = await _in_parts(session, outside, await cells.get_all(session, outside, kinds))
     registers = [key for key in keys if key not in earlier]
     return await atomically(session, registers, lambda inside: body(inside, earlier))
+
+
+async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:
+    parts: dict[Key, list[Cells]] = {key: [] for key in keys}
+    for key, found in zip(keys, results, strict=True):
+        await paged_reads.each_part(session, paged_reads.members_in(session, key, found), parts[key].append)
+    return parts
+
+
+class InPlace(Generic[V]):
+    """A combination whose target is one of its `keys` (`in_place`). `V`: the value of a member."""
+
+    def __init__(self, session: Session, target: Key, keys: Sequence[Key], operator: Operator) -> None:
+        require_lasting_kind(session.store, keys)
+        self.session = session
+        self.target = target
+        self.keys = keys
+        self.others = [place for place, key in enumerate(keys) if key != target]
+        self.operator = operator
+
+    async def of_others(self, operator: Operator) -> list[tuple[bytes, V]]:
+        """The combination of all keys but the target."""
+        raise NotImplementedError
+
+    async def of_all(self, earlier: ReadEarlier) -> list[cells.Member]:
+        """The result of the command."""
+        raise NotImplementedError
+
+    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: V) -> None:
+        """Change a member of the result that has this `value` in the other keys, and these cells in the target."""
+        raise NotImplementedError
+
+    async def edit(self, found: GetResult) -> in_place.Edit | None:
+        if self.operator is Operator.DIFFERENCE and self.target in self.keys[1:]:
+            return None
+        operator, edit, others = self.operator if self.others else Operator.UNION, in_place.Edit(), dict[bytes, V]()
+        items = await self.of_others(Operator.UNION if operator is Operator.DIFFERENCE else operator)
+        await slices.converted(self.session, items, others.update)
+
+        def stays(own: Cells) -> bool:
+            member = own[0].name[1:]
+            if member not in others:
+                return operator is not Operator.INTERSECTION
+            if operator is not Operator.DIFFERENCE:
+                self.merge(edit, member, own, others.pop(member))
+            return operator is not Operator.DIFFERENCE
+
+        def add(new: list[tuple[bytes, V]]) -> None:
+            for member, value in new if operator is Operator.UNION and edit.is_possible else ():
+                edit.size += 1
+                self.merge(edit, member, (), value)
+
+        await edit.visit(self.session, self.target, found, stays)
+        await _drain(self.session, others, add)
+        return edit
+
+    async def result(self, found: GetResult) -> list[cells.Member]:
+        return await self.of_all(await _in_parts(self.session, [self.target], [found]))
 
 
 async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]) -> None:

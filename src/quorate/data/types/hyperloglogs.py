@@ -31,7 +31,8 @@ async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
 
     async def store(session: Session) -> None:
         found = await cells.read_all(session, keys, HYPERLOGLOG)
-        await _raise(session, target, _merged(found[1:]))
+        # Writing the target's own elements again would undo a concurrent DEL.
+        await _raise(session, target, _merged([one for key, one in zip(keys, found, strict=True) if key != target]))
 
     await atomically_if_possible(session, keys, store)
 

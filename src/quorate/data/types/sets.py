@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Set
 
 from quorate.core.cells import SET, values
-from quorate.core.changes import ADDED
+from quorate.core.changes import ADDED, ASSIGN, Change
 from quorate.core.limits import CHANGES_PER_TURN_MAX
 from quorate.core.pages.members import Members
+from quorate.core.record_types import Cells, CellValue
 from quorate.data import moves, slices
 from quorate.data.keys import Key, check_cell_name
 from quorate.data.session import Session
-from quorate.data.types import algebra, cells, pops
+from quorate.data.types import algebra, cells, in_place, pops
 
 
 async def members(session: Session, key: Key) -> list[bytes]:
@@ -80,10 +81,29 @@ async def combined(session: Session, keys: Sequence[Key], operator: algebra.Oper
 
 async def store_combined(session: Session, target: Key, keys: Sequence[Key], operator: algebra.Operator) -> int:
     """Replace the target by the combined sets. Returns its size."""
+    if target in keys and session.coordinates_edits(target):
+        return await in_place.store(session, target, SET, SET, _InPlace(session, target, keys, operator))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
-        names = await algebra.of_names(session, keys, SET, operator, earlier)
-        result: list[cells.Member] = await slices.mapped(session, names, lambda part: [(one, None) for one in part])
-        return await cells.replace(session, target, SET, result)
+        return await cells.replace(session, target, SET, await _combined(session, keys, operator, earlier))
 
     return await algebra.store(session, target, keys, SET, store)
+
+
+async def _combined(
+    session: Session, keys: Sequence[Key], operator: algebra.Operator, earlier: algebra.ReadEarlier
+) -> list[cells.Member]:
+    names = await algebra.of_names(session, keys, SET, operator, earlier)
+    return await slices.mapped(session, names, lambda part: [(one, None) for one in part])
+
+
+class _InPlace(algebra.InPlace[CellValue]):
+    async def of_others(self, operator: algebra.Operator) -> list[cells.Member]:
+        return await _combined(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
+
+    async def of_all(self, earlier: algebra.ReadEarlier) -> list[cells.Member]:
+        return await _combined(self.session, self.keys, self.operator, earlier)
+
+    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: CellValue) -> None:
+        if self.operator is algebra.Operator.UNION:  # Even if the target has it: it may expire before the write.
+            edit.add(Change(ASSIGN, SET + member))

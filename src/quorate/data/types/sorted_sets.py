@@ -7,23 +7,36 @@ members that are added between its read and its write.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
-from math import inf, isnan, nextafter
+from math import inf, isclose, isnan, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
-from quorate.core.cells import SET, SORTED_SET, score_in, score_of, value_of
-from quorate.core.changes import ADDED, ALWAYS, CHANGED, IF_SCORE_WITHIN, REMOVE, Change
+from quorate.core.cells import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
+from quorate.core.changes import (
+    ADD,
+    ADDED,
+    ALWAYS,
+    ASSIGN,
+    CHANGED,
+    IF_GREATER,
+    IF_LESS,
+    IF_PRESENT,
+    IF_SCORE_WITHIN,
+    REMOVE,
+    Change,
+)
 from quorate.core.errors import CallerError
 from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.layout import SCORE_BYTES
 from quorate.core.pages.members import Members, PagedMembers
-from quorate.core.record_types import Cells
+from quorate.core.record_types import Cells, CellValue
 from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
+from quorate.core.store import GetResult
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
-from quorate.data.types import algebra, cells, pops
+from quorate.data.types import algebra, cells, in_place, pops
 
 T = TypeVar("T")
 
@@ -159,6 +172,10 @@ Range = ByRank | Between
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Other requests run while a long range is read. `to_write`: one write will change all these members."""
     members = await cells.members_of(session, key, SORTED_SET, before_write=to_write)
+    return await _entries_of(session, key, members, chosen, to_write)
+
+
+async def _entries_of(session: Session, key: Key, members: Members, chosen: Range, to_write: bool) -> list[Entry]:
     found = _sorted(session, key, members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
@@ -212,11 +229,32 @@ async def _replace(session: Session, key: Key, entries: list[Entry]) -> int:
 
 async def store_range(session: Session, target: Key, source: Key, chosen: Range) -> int:
     """Replace the target by a range of the source. Returns its size."""
+    if target == source and session.coordinates_edits(target):
+        return await in_place.store(session, target, SORTED_SET, SORTED_SET, _RangeInPlace(session, target, chosen))
 
     async def store(session: Session) -> int:
         return await _replace(session, target, await entries_in(session, source, chosen, to_write=True))
 
     return await atomically_if_possible(session, [target, source], store)
+
+
+class _RangeInPlace(NamedTuple):
+    """Implements `in_place.Source`."""
+
+    session: Session
+    key: Key
+    chosen: Range
+
+    async def edit(self, found: GetResult) -> in_place.Edit:
+        edit, kept = in_place.Edit(), dict[bytes, CellValue]()
+        await slices.converted(self.session, await self.result(found), kept.update)
+        await edit.visit(self.session, self.key, found, lambda own: own[0].name[1:] in kept)
+        return edit
+
+    async def result(self, found: GetResult) -> list[cells.Member]:
+        members = paged_reads.members_in(self.session, self.key, found)
+        entries = await _entries_of(self.session, self.key, members, self.chosen, to_write=True)
+        return await slices.mapped(self.session, entries, _members)
 
 
 # Combining several keys. A plain set counts as a sorted set whose scores are all 1.
@@ -255,8 +293,47 @@ async def combined(session: Session, how: Combination, earlier: algebra.ReadEarl
 
 async def store_combined(session: Session, target: Key, how: Combination) -> int:
     """Replace the target by the combination. Returns its size."""
+    if target in how.keys and session.coordinates_edits(target):
+        return await in_place.store(session, target, SORTED_SET, COMBINABLE, _InPlace(session, target, how))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
         return await _replace(session, target, await combined(session, how, earlier))
 
     return await algebra.store(session, target, how.keys, COMBINABLE, store)
+
+
+class _InPlace(algebra.InPlace[float]):
+    """A sum is an increment of the target's score, and a minimum or maximum a conditional assignment."""
+
+    def __init__(self, session: Session, target: Key, how: Combination) -> None:
+        super().__init__(session, target, how.keys, how.operator)
+        self._how = how
+        self._weights = [weight for key, weight in zip(how.keys, how.weights, strict=True) if key == target]
+
+    async def of_others(self, operator: algebra.Operator) -> list[tuple[bytes, float]]:
+        keys, weights = [self.keys[at] for at in self.others], [self._how.weights[at] for at in self.others]
+        entries = await combined(self.session, Combination(keys, weights, operator, self._how.aggregate))
+        return await slices.mapped(self.session, entries, lambda part: [(member, score) for score, member in part])
+
+    async def of_all(self, earlier: algebra.ReadEarlier) -> list[cells.Member]:
+        return await slices.mapped(self.session, await combined(self.session, self._how, earlier), _members)
+
+    async def edit(self, found: GetResult) -> in_place.Edit | None:
+        return await super().edit(found) if self._weights == [1.0] else None
+
+    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: float) -> None:
+        conditions = IF_PRESENT if self.operator is algebra.Operator.INTERSECTION else ALWAYS
+        if self._how.aggregate is not total:
+            conditions |= IF_GREATER if self._how.aggregate is max else IF_LESS
+            edit.add(Change(ASSIGN, SORTED_SET + member, score_of(value), conditions))
+        elif own and not _can_add(own, value):
+            edit.is_possible = False
+        elif value or not conditions:
+            edit.add(Change(ADD, SORTED_SET + member, score_of(value), conditions))
+
+
+def _can_add(own: Cells, amount: float) -> bool:
+    """False if infinities cancel each other, or a much larger partial sum would round the amount away."""
+    assigned = [cell for cell in own if amount_in(cell.value) is None]
+    base = cast(float, value_of(assigned)) if assigned else 0.0
+    return isclose(base + (sum(amounts_in(own)) + amount), cast(float, value_of(own)) + amount, rel_tol=1e-14)

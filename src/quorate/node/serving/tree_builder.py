@@ -14,7 +14,7 @@ from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.errors import StorageError
 from quorate.core.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
 from quorate.core.messages import PagesOffer, Status
-from quorate.core.pages.adoption import BUILDERS
+from quorate.core.pages.adoption import BUILDERS, Adoption
 from quorate.core.pages.layout import roots_of
 from quorate.core.pages.page_set import PageSet
 from quorate.core.record_types import Actor, Dot, VersionVector
@@ -37,13 +37,17 @@ class TreeBuilder:
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
         coordinator = self._coordinator
         actor, counter = self._last.pop(key, (0, 0))
-        if clock.get(actor) != counter:
+        if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
             actor, counter = make_actor(BUILDERS, coordinator.ports.rng.below(EPOCH_MASK)), 0
         counter = end_of_block(counter) + 1
         self._last[key] = (actor, counter)
         if len(self._last) > PAGED_KEYS_NOTED_MAX:
             del self._last[next(iter(self._last))]
         return _NewTree(coordinator, key, (actor, counter, coordinator.storage.new_versions.time_after(time)))
+
+    def discard(self, key: bytes, refused: Adoption) -> None:
+        if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
+            self._last[key] = (refused.top.actor, refused.counter - 1)
 
     def keep(self, pages: PageSet) -> None:
         selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]

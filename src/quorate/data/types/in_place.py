@@ -1,0 +1,157 @@
+"""A …STORE whose target is one of its sources, in an always-writable bucket. From feature level 3.
+
+Other clients write between the read and the write, so replacing the key would lose their changes. Instead, one write
+*edits* the target: it adds or merges the members of the other sources, and removes the versions that it has read of
+members that must go. Other members stay untouched. So the command merges with concurrent writes as SADD, ZINCRBY and
+SMOVE do, however busy the key is.
+
+If one write of members cannot express the result, the command replaces the key on condition that it is still as it was
+read, and otherwise begins again.
+
+Rejected: always replacing on that condition (it starves on a busy key, and undoes removals in other regions); adding
+the difference between the new score and the old one (a concurrent ZADD would get a score that no order explains).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, Protocol
+
+from quorate.core import seen
+from quorate.core.cells import EXPIRY
+from quorate.core.changes import ASSIGN, CHANGED, DELETE, IF_ABSENT, IF_KEY_PRESENT, REMOVE, REMOVE_SEEN, Change
+from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
+from quorate.core.pages.adoption import HAS_CHANGED, Adoption
+from quorate.core.record_types import Cells
+from quorate.core.store import GetResult, PutRequest
+from quorate.data import built_trees, paged_reads
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET, NEVER
+from quorate.data.session import Failed, Session
+from quorate.data.transactions.attempts import CONTENDED
+from quorate.data.types import cells
+
+_ATTEMPTS_MIN: Final = 3
+"""Even if each takes longer than `ISOLATED_MS_MAX`."""
+_BACKOFF_MS_MAX: Final = 20
+_MEMBERS_PER_TURN: Final = 1_024
+
+
+class Edit:
+    """The changes that turn the target into the result, and the size of that result."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.changes: list[Change] = []
+        self.is_possible = True
+        """False if one write of members cannot do it."""
+        self.removes = False
+        self._size_bytes = 2  # The names of the changes that `_write` adds.
+
+    def add(self, change: Change) -> None:
+        self._size_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
+        if len(self.changes) >= CELLS_MAX or self._size_bytes > CELLS_BYTES_MAX:
+            self.is_possible = False
+        if self.is_possible:
+            self.changes.append(change)
+
+    async def visit(self, session: Session, key: Key, found: GetResult, stays: Callable[[Cells], bool]) -> None:
+        """Call `stays` with the cells of each member that was `found`, and remove the member if it returns False."""
+        if paged_reads.size_in_pages(found) > COLLECTION_READ_BYTES_MAX:
+            self.is_possible = False
+            return
+        members = paged_reads.members_in(session, key, found)
+        count = await paged_reads.fetching(session.store, partial(len, members))
+        step = min(_MEMBERS_PER_TURN, members.chunk_members())
+        for begin in range(0, count, step):
+            if not self.is_possible:
+                return
+            if begin:
+                await session.pause()
+            part = await paged_reads.fetching(session.store, partial(members.slice, begin, begin + step))
+            for name, group in groupby(part, attrgetter("name")):
+                if stays(member := tuple(group)):
+                    self.size += 1
+                else:
+                    self.removes = True
+                    self.add(Change(REMOVE_SEEN, name, seen.of_cells(member)))
+
+
+class Source(Protocol):
+    """What a command makes of the target that it has `found`."""
+
+    async def edit(self, found: GetResult) -> Edit | None:
+        """None: the command has no such form."""
+        ...
+
+    async def result(self, found: GetResult) -> list[cells.Member]: ...
+
+
+async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source: Source) -> int:
+    """Give the target a collection of this `kind`, and return its size. `kinds`: the types that it may have now."""
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + min(ISOLATED_MS_MAX, session.left_ms() or ISOLATED_MS_MAX)
+    attempts, refused = 0, None
+    while True:
+        found = await session.get_before_write(target)
+        cells.check_type(found, kinds)
+        try:
+            return await _attempt(session, target, kind, source, found, found.context.clock == refused)
+        except Failed as error:
+            if error.failure.message != HAS_CHANGED:
+                raise
+        attempts, refused = attempts + 1, found.context.clock
+        if not session.connected or (attempts >= _ATTEMPTS_MIN and clock.monotonic_ms() >= ends_ms):
+            raise Failed(CONTENDED)
+        await session.pause(session.database.random() * min(attempts, _BACKOFF_MS_MAX))
+
+
+async def _attempt(session: Session, key: Key, kind: bytes, source: Source, found: GetResult, was_refused: bool) -> int:
+    """`was_refused`: the last attempt had read the same version."""
+    has_kind = found.collection is None or found.collection.cells[0].name[:1] == kind
+    edit = await source.edit(found) if has_kind and _can_end_lifetime(session, key, found) else None
+    if edit is not None and edit.is_possible:
+        return await _write(session, key, kind, found, edit)
+    if members := await source.result(found):
+        size, builder = len(members), built_trees.builder_of(session)
+        assert builder is not None, "the feature level has one"
+        adoption = await built_trees.of_members(session, builder, key, kind, members, found)
+        try:
+            await session.put(PutRequest(*key, changes=adoption.changes()))
+        except Failed as error:
+            if error.failure.message == HAS_CHANGED:
+                builder.discard(session.store.pages(*key).key, adoption)
+            raise
+        return size
+    edit = Edit()
+    await edit.visit(session, key, found, lambda _: False)
+    if edit.is_possible:
+        return await _write(session, key, kind, found, edit)
+    # The condition never holds for a key that hides a value of another type.
+    await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
+    return 0
+
+
+def _can_end_lifetime(session: Session, key: Key, found: GetResult) -> bool:
+    """The result has no lifetime of its own. An edit can make a key permanent, but not give it the bucket's `ttl`."""
+    return found.own_expiry_ms == BUCKET or not session.store.bucket_properties(key[0]).ttl
+
+
+async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
+    expires = found.collection is not None and found.collection.expiry_ms > 0
+    changes = edit.changes
+    if edit.removes:
+        # This changes nothing. But coordinators treat a write that begins with it like an SREM, and one that begins
+        # with `REMOVE_SEEN` like the end of a move, which needs the first region.
+        changes.insert(0, Change(REMOVE, changes[0].name[:1], None, IF_ABSENT))
+    # Even without changes, the write restarts the bucket's `ttl`, and has W replicas store what was read.
+    if expires or not changes:
+        changes.append(Change(ASSIGN, EXPIRY, BUCKET if found.own_expiry_ms == BUCKET else NEVER, IF_KEY_PRESENT))
+    outcomes = await cells.change(session, key, changes)
+    if expires and edit.size and outcomes[-1] != CHANGED:  # The key may have expired since the read.
+        session.progress = "the result is stored, but its size is not known"
+        return await cells.count(session, key, kind)
+    return edit.size
