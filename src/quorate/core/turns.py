@@ -14,7 +14,8 @@ A grant expires, because its holder may have died. The holder may also be paused
 Of requests that were refused, the oldest is next. Otherwise a busy coordinator would keep the key for good.
 
 A command that takes data (a pop, GETDEL, a move) is refused without a turn, because two clients could get the same.
-With several regions it needs a second turn, in the first region (`node.serving.first_region`).
+With several regions it needs a second turn, in the first region (`node.serving.first_region`). So does a *drain*: a
+GETSET whose reply includes increments. Only its coordinator can tell it from other GETSETs, and only after the read.
 
 A turn that expires, or whose write fails, may leave a pop or GETDEL in doubt. Later holders then leave receipts
 (`core.takes`).
@@ -68,6 +69,11 @@ def takes_data(changes: tuple[Change, ...]) -> bool:
     """True for a pop or GETDEL."""
     first = changes[0]
     return (first.action == REMOVE and first.value == b"") or (first.action == EXCHANGE and first.value is None)
+
+
+def may_drain(changes: tuple[Change, ...]) -> bool:
+    """True for GETSET and SET with GET. A plain SET begins with a `CLEAR`."""
+    return changes[0].action == EXCHANGE and changes[0].value is not None
 
 
 def is_of_move(changes: tuple[Change, ...]) -> bool:

@@ -15,7 +15,7 @@ from quorate.core.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Ch
 from quorate.core.marked_sums import as_marked, rest_of
 from quorate.core.numbers import amount_of, number_of
 from quorate.core.record_types import Cell, Context, Record, Sibling
-from quorate.core.sums import marks_for, run_of
+from quorate.core.sums import marks_for, run_of, without_marked
 from quorate.core.takes import Receipt, Span, Take
 
 
@@ -25,6 +25,13 @@ def hands_out(changes: Sequence[Change]) -> bool:
     if first.action in (REMOVE, REMOVE_SEEN):
         return first.name[:1] in (SET, SORTED_SET, COUNTER)
     return first.action in (EXCHANGE, PATCH)
+
+
+def shows_increments(event: CellEvent) -> bool:
+    """True if the string that `event` has found includes increments that no reset has covered. Text hides them."""
+    if not without_marked(cells_of(event.found.cells, COUNTER), event.marks):
+        return False
+    return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
 
 
 def spans_removed(event: CellEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:

@@ -12,6 +12,9 @@ A command that edits or takes the old value first takes the key's turn (`core.tu
 can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then. A
 pop or GETDEL is stored only when its client's node knows what it takes (`handover`).
 
+A GETSET that turns out to return increments is a drain. It is refused without a majority too. With several regions, it
+leaves the write, and comes back with a turn in the first region (`first_region`).
+
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
 """
@@ -27,8 +30,20 @@ from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
+from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADD, CLAIM_SOURCE, DELETE, EXCHANGE, PATCH, RAISE, Change, is_long, keeps_lifetime
+from quorate.core.changes import (
+    ADD,
+    CLAIM_SOURCE,
+    CLEAR,
+    DELETE,
+    EXCHANGE,
+    PATCH,
+    RAISE,
+    Change,
+    is_long,
+    keeps_lifetime,
+)
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -42,7 +57,7 @@ from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult, written_context
 from quorate.core.takes import RECEIPTS_LEVEL
-from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_data, takes_turn
+from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, may_drain, takes_data, takes_turn
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.handover import Handover
@@ -76,11 +91,13 @@ class CellOperation:
         "_changes",
         "_coordinator",
         "_done",
+        "_drains",
         "_ends_ms",
         "_first",
         "_handover",
         "_held",
         "_key",
+        "_lacks_majority",
         "_lasting",
         "_pages",
         "_push",
@@ -123,6 +140,10 @@ class CellOperation:
         self._handover: Handover | None = None
         self._lasting = -1
         """The digest of a record that W nodes hold."""
+        self._lacks_majority = False
+        """The write goes on without a turn, or without having read a majority."""
+        self._drains: list[WaitingRequest] | None = None
+        """The requests that would return increments, and may not do so in this write."""
 
     def start(self) -> None:
         """Build on what this node holds, or has heard from others."""
@@ -172,6 +193,9 @@ class CellOperation:
         except (StorageError, CallerError) as error:
             self._on_error(error)
             return
+        if self._drains:
+            self._go_on_without_drains(self._drains, placement)
+            return
         if self._handover is not None and self._handover.notices.are_due:
             self._notify(bucket, placement, plan, found, strict)
             return
@@ -214,6 +238,7 @@ class CellOperation:
         elif self._held or not turn.is_stale():
             return False
         self._settled, self._read_failure, self._lasting = False, None, NO_PREVIOUS
+        self._lacks_majority = False
         turn.take(self._left_ms(), self._on_turn)
         return True
 
@@ -239,11 +264,44 @@ class CellOperation:
 
     def _go_on_without_takers(self) -> bool:
         """No majority is at hand. Returns whether any request is left."""
+        self._lacks_majority = True
         takers = [one for one in self._requests if _needs_majority(one.request)]
         if not takers or self._coordinator.view.level < TURNS_LEVEL:
             return True
         failure = no_majority_to_take(self._coordinator, self._coordinator.view.placement_of(self._key).replicas)
         return self._go_on_without(takers, self._coordinator.load.put_failed(failure))
+
+    def _barred_drains(self) -> list[WaitingRequest]:
+        """Of the requests that have returned the stored increments, those that lack a majority or a turn."""
+        view, barred = self._coordinator.view, []
+        has_regions = bool(view.placement_of(self._key).first_sides)
+        for one in self._requests:
+            changes = one.request.changes
+            if type(one.outcome) is not tuple:
+                continue
+            if may_drain(changes) and (self._lacks_majority or (has_regions and not one.has_first_turn)):
+                barred.append(one)
+            elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
+                break  # Later requests see only increments of this write, which no other coordinator can return.
+        return barred
+
+    def _go_on_without_drains(self, drains: list[WaitingRequest], placement: Placement) -> None:
+        coordinator, self._drains = self._coordinator, None
+        if self._lacks_majority:
+            failure = no_majority_to_take(coordinator, placement.replicas, is_drain=True)
+            if self._go_on_without(drains, coordinator.load.put_failed(failure)):
+                self.start()
+            return
+        self._keep_only([one for one in self._requests if one not in drains])
+        if not self._requests:
+            assert self._turn is not None
+            self._turn.release()
+            self._done(self._key)
+        for one in drains:
+            if not one.answered:
+                coordinator.takes.add(self._key, one)
+        if self._requests:
+            self.start()
 
     def _majority(self, placement: Placement) -> int:
         """How many replicas the read and the write need in order to meet the other holders of turns; 0: none."""
@@ -297,10 +355,12 @@ class CellOperation:
         self.start()
 
     def _leave_out(self, refused: list[WaitingRequest], failure: Failure) -> None:
-        self._requests = [one for one in self._requests if one not in refused]
-        self._changes = [one.request.changes for one in self._requests]
+        self._keep_only([one for one in self._requests if one not in refused])
         for one in refused:
             one.answer(failure)
+
+    def _keep_only(self, requests: list[WaitingRequest]) -> None:
+        self._requests, self._changes = requests, [one.request.changes for one in requests]
 
     def _on_error(self, error: StorageError | CallerError) -> None:
         if isinstance(error, LongSelection):
@@ -395,7 +455,7 @@ class CellOperation:
         return () if stored is None or stored[0] != previous_digest else edits_between(stored[2], body)
 
     def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
-        """The record to store, and its marker. None: nothing has changed, or a read or notices must come first.
+        """The record to store, and its marker. None: nothing has changed, or a read, turn or notice must come first.
 
         Raises `Overloaded`.
         """
@@ -416,8 +476,12 @@ class CellOperation:
             return None, marker
         if self._handover is not None:
             self._handover.begin(write, found[0], self._pages.rehearsal, self._requests)
+        has_increments = self._turn is not None and shows_increments(write.event)
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
+        self._drains = self._barred_drains() if has_increments else None
+        if self._drains:
+            return None, marker
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
             return None, marker
         if self._handover is not None and not self._handover.allows(self._requests):

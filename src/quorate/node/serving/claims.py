@@ -45,7 +45,7 @@ from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutReply, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
-from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, takes_data
+from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, may_drain, takes_data
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import run
 from quorate.node.serving.first_region import FirstRegionTurn
@@ -94,8 +94,9 @@ def needs_one_coordinator(request: PutRequest) -> bool:
 
 
 def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
-    """How much longer `request` may take because it needs a turn in the first region."""
-    if not (placement.first_sides and request.changes and (takes_data(request.changes) or is_claim(request))):
+    """How much longer `request` may take because it may need a turn in the first region."""
+    changes = request.changes
+    if not (placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_claim(request))):
         return 0
     return int(FIRST_REGION_ROUND_TRIPS * coordinator.peers.patience_ms(placement.keepers))
 

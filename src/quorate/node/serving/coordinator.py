@@ -202,7 +202,7 @@ class Coordinator:
         """The turns that this node holds in the first region, by key."""
         self.receipts = Receipts(self)
         self.claims = Claims(self)
-        self._takes = Takes(self)
+        self.takes = Takes(self)
         self.takers = Takers(self)
         self._put_backs = PutBacks(self)
         self.live_buckets = LiveBuckets(self)
@@ -478,7 +478,7 @@ class Coordinator:
         if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(self)):
             reply(self.lacks_replica(placement))
         elif changes and placement.first_sides and self._needs_first_region(changes, bucket):
-            self._takes.do(key, request, w, timeout_ms, reply)
+            self.takes.do(key, request, w, timeout_ms, reply)
         elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif (request.repeated or _has_marks(request)) and not caught_up and repeats.needs_read(request, placement):

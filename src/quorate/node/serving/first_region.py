@@ -1,8 +1,8 @@
 """Makes commands that take data exclusive across regions. From feature level 3.
 
-Each region has its own turns (`core.turns`). So pops, GETDEL and moves also take a turn in the first region that keeps
-the key. In another region, the holder reads a majority of the first region's replicas, does the command in its own
-region, and replies when such a majority has the result. Any two holders therefore meet in the first region.
+Each region has its own turns (`core.turns`). So pops, GETDEL, drains and moves also take a turn in the first region
+that keeps the key. In another region, the holder reads a majority of the first region's replicas, does the command in
+its own region, and replies when such a majority has the result. Any two holders therefore meet in the first region.
 
 All this happens outside the key's queue, so other writes never wait for another region.
 
@@ -24,7 +24,7 @@ from quorate.core.ring.joint import JointPlacement
 from quorate.core.ring.ring import shown_region
 from quorate.core.store import Failure, GetResult, PutRequest, PutResult
 from quorate.core.takes import Receipt
-from quorate.core.turns import HOLD_MS, TAKE
+from quorate.core.turns import HOLD_MS, TAKE, may_drain
 from quorate.node.peers.steps import Wait, answer, pause, run
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.key_queues import WaitingRequest
@@ -82,7 +82,7 @@ class FirstRegionTurn:
         while True:
             await taken(turn, self._left_ms())
             if not turn.is_held:
-                return turn.refusal or self._unreachable()
+                return turn.refusal or self.unreachable()
             placement, version = self._placement(), coordinator.view.version
             if not placement.first_sides or placement.first_sides[0] == placement.replicas:
                 return None
@@ -91,7 +91,7 @@ class FirstRegionTurn:
                 return None
             if version == coordinator.view.version or self._left_ms() <= 1:
                 turn.release()
-                return self._unreachable()
+                return self.unreachable()
 
     async def end(self, timeout_ms: int) -> bool:
         """End the turn after a write. False: a later holder may not see the write."""
@@ -179,11 +179,12 @@ class FirstRegionTurn:
                 return int(reply.status)
         return Status.FENCED
 
-    def _unreachable(self) -> Failure:
+    def unreachable(self, is_drain: bool = False) -> Failure:
         placement = self._placement()
         side = (placement.first_sides or (placement.replicas,))[0]
         region = self._coordinator.view.region_of.get(side[0])
-        return no_majority_to_take(self._coordinator, side, "" if region is None else f" in {shown_region(region)}")
+        where = "" if region is None else f" in {shown_region(region)}"
+        return no_majority_to_take(self._coordinator, side, where, is_drain)
 
     def _placement(self) -> Placement:
         return self._coordinator.view.placement_of(self._key)
@@ -193,19 +194,22 @@ class FirstRegionTurn:
 
 
 class Takes:
-    """The pops and GETDELs that this node coordinates. Those that wait for the same key share a turn."""
+    """The pops, GETDELs and drains that this node coordinates. Those that wait for the same key share a turn."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._waiting: dict[bytes, list[WaitingRequest]] = {}
 
     def do(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
+        self.add(key, WaitingRequest(self._coordinator, request, w, timeout_ms, reply))
+
+    def add(self, key: bytes, one: WaitingRequest) -> None:
+        """`one` has written nothing yet."""
         is_first = key not in self._waiting
         if not is_first and len(self._waiting[key]) >= CHANGES_WAITING_MAX:
-            reply(self._coordinator.load.put_failed(_BUSY))
+            one.answer(self._coordinator.load.put_failed(_BUSY))
             return
-        one = WaitingRequest(self._coordinator, request, w, timeout_ms, reply)
-        one.wait(timeout_ms)
+        one.hold()
         self._waiting.setdefault(key, []).append(one)
         if is_first:
             run(self._serve(key), lambda _: None)
@@ -218,7 +222,9 @@ class Takes:
                 turn, began_ms = FirstRegionTurn(self._coordinator, key), clock.monotonic_ms()
                 if failure := await turn.take(self._left_ms(asking)):
                     for one in asking:
-                        one.answer(self._coordinator.load.put_failed(failure))
+                        needs_advice = failure.kind == "unavailable" and may_drain(one.request.changes)
+                        refusal = turn.unreachable(is_drain=True) if needs_advice else failure
+                        one.answer(self._coordinator.load.put_failed(refusal))
                 else:
                     await self._use(key, turn, clock.monotonic_ms() - began_ms >= RETRY_MS)
         except Exception:  # A bug, which must not hold up later commands.
@@ -263,7 +269,8 @@ class Takes:
 
         for one in requests:
             one.begun = True
-            self._coordinator.queues.do(key, one.request, one.w, self._left_ms([one]), partial(on_result, one))
+            reply = partial(on_result, one)
+            self._coordinator.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_turn=True)
         if not requests:
             done(None)
 

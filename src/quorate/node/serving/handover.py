@@ -106,6 +106,7 @@ class Handover:
             return False, False
         has_turn = self._turn is not None and self._turn.is_held and self._turn.needs_receipts
         here = self._has_left_out or (coordinator.claims.needs_receipts(self._key) if is_move else has_turn)
-        if not (is_move or takes_data(changes)) or not coordinator.view.placement_of(self._key).first_sides:
+        is_exclusive = is_move or takes_data(changes) or one.has_first_turn
+        if not is_exclusive or not coordinator.view.placement_of(self._key).first_sides:
             return here, False
         return here, self._first is None or self._first.needs_receipts

@@ -27,7 +27,18 @@ _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may
 class WaitingRequest:
     """One request, and what becomes of it. One that has to wait for others has a time limit of its own."""
 
-    __slots__ = ("_answered", "_coordinator", "_id", "begun", "ends_ms", "outcome", "reply", "request", "w")
+    __slots__ = (
+        "_answered",
+        "_coordinator",
+        "_id",
+        "begun",
+        "ends_ms",
+        "has_first_turn",
+        "outcome",
+        "reply",
+        "request",
+        "w",
+    )
 
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
@@ -41,6 +52,8 @@ class WaitingRequest:
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
+        self.has_first_turn = False
+        """A turn in the first region lasts until it is answered (`first_region`)."""
         self._answered = False
         self._id = 0
 
@@ -52,7 +65,7 @@ class WaitingRequest:
         self._id = self._coordinator.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
-        """It was not done, and waits outside the queue for `KeyQueues.resume`."""
+        """It was not done, and waits outside the queue for `KeyQueues.resume`, or for the first region."""
         self.begun = False
         if not self._id:
             self.wait(max(1, int(self.ends_ms - self._coordinator.ports.clock.monotonic_ms())))
@@ -96,9 +109,18 @@ class KeyQueues:
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
         """Storage key → those that wait for the operation that is under way."""
 
-    def do(self, key: bytes, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
+    def do(
+        self,
+        key: bytes,
+        request: Any,
+        w: int,
+        timeout_ms: int,
+        reply: Callable[[Any], None],
+        has_first_turn: bool = False,
+    ) -> None:
         """Do it now, or with all others that wait when the operation under way is done."""
         one = WaitingRequest(self._coordinator, request, w, timeout_ms, reply)
+        one.has_first_turn = has_first_turn
         waiting = self.waiting.get(key)
         if waiting is None:
             self.waiting[key] = []

@@ -39,6 +39,14 @@ _TOO_SLOW: Final = Failure("unavailable", "too few replicas of this key answered
 OVERTAKEN: Final = Failure(
     "unknown", "the write is stored, but took so long that another node may have written the key without it"
 )
+_NOT_TAKEN: Final = (
+    "two clients could take the same data. Nothing was taken: try again later, or read the data and remove it with "
+    "DEL, SREM or ZREM"
+)
+_NOT_DRAINED: Final = (
+    "two clients could count the same increments. Nothing was written: try again later, or reset the counter with "
+    "SET, which needs no majority"
+)
 
 _OK: Final = int(Status.OK)
 _NOT_READY: Final = int(Status.NOT_READY)
@@ -47,11 +55,10 @@ _STALE_RING: Final = int(Status.STALE_RING)
 _FENCED: Final = int(Status.FENCED)
 
 
-def no_majority_to_take(coordinator: Coordinator, replicas: tuple[int, ...], where: str = "") -> Failure:
-    text = (
-        f"this command needs a majority of the key's replicas{where}, or two clients could take the same data. Nothing "
-        "was taken: try again later, or read the data and remove it with DEL, SREM or ZREM"
-    )
+def no_majority_to_take(
+    coordinator: Coordinator, replicas: tuple[int, ...], where: str = "", is_drain: bool = False
+) -> Failure:
+    text = f"this command needs a majority of the key's replicas{where}, or {_NOT_DRAINED if is_drain else _NOT_TAKEN}"
     return coordinator.peers.failure(
         "unavailable", text, [one for one in replicas if not coordinator.peers.usable(one)]
     )

@@ -435,7 +435,7 @@ def work_through_faults(cluster: Cluster, seed: int, take: str) -> list[Any]:
         for place, worker in enumerate(workers):
             if worker is not None and rng.random() < 0.3 and (found := worker.replies()):
                 replies += found
-                line = "INCRBY @ 7" if take == "GETDEL @" and rng.random() < 0.6 else take
+                line = "INCRBY @ 7" if take.startswith("GET") and rng.random() < 0.6 else take
                 workers[place] = send(cluster, nodes[place], on_key(line)) if step < 600 else None
         if not any(workers) and not ends:
             break

@@ -81,10 +81,11 @@ def test_a_refused_take_gives_advice_and_holds_up_no_other_write() -> None:
     cluster = Cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5"))
     cluster.part(cluster.first, cluster.fallback)
-    sessions = [send(cluster, cluster.first, on_key(line)) for line in ("INCR @", "GETDEL @", "GETSET @ 0", "INCR @")]
+    lines = ("INCR @", "GETDEL @", "GETSET @ 0", "SET @ 2 KEEPTTL", "GETSET @ 0", "INCR @")
+    sessions = [send(cluster, cluster.first, on_key(line)) for line in lines]
     cluster.world.run(100)
-    added, refused, *others = [session.replies()[0] for session in sessions]
-    assert is_refused(refused) and [added, *others] == [6, b"6", 1]
+    added, refused, drain, *others = [session.replies()[0] for session in sessions]
+    assert is_refused(refused) and is_refused(drain) and [added, *others] == [6, b"OK", b"2", 1]
 
 
 @pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
@@ -120,7 +121,7 @@ def test_a_client_in_another_region_takes_its_own_write_and_sees_it_gone() -> No
 @pytest.mark.parametrize(("creation", "take", "value"), TAKES[:4:3])
 def test_a_region_that_was_cut_off_neither_takes_nor_repeats(creation: str, take: str, value: Any) -> None:
     cluster = Regions()
-    cluster.call(1, on_key(f"{creation}; INCRBY @n 5; wait 500; PING"))
+    cluster.call(1, on_key(f"{creation}; SET @n 5; wait 500; PING"))
     cluster.part(*US)
     refusal = cluster.call(2, on_key(take))
     assert is_refused(refusal) and "eu" in str(refusal)
