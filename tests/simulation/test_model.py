@@ -365,6 +365,14 @@ def test_only_one_region_takes_a_value(conflicts: str) -> None:
     assert not allowed(conflicts, [*taken, "2 3-4 us: GETDEL → 'a'"])
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("take", ["GETSET 0", "GETDEL"])
+def test_only_one_region_returns_an_increment(conflicts: str, take: str) -> None:
+    drained = ["1 1-2 eu: INCRBY 50 → 50", "2 3-4 eu: GETSET 0 → '50'"]
+    assert allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
+    assert not allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
+
+
 def test_a_put_that_returns_beside_a_write_with_a_context_counts_each_increment_once() -> None:
     raced = [
         *("1 1-3: INCRBY 5 → 5", "1 2-8: SET 100 → 'OK'", "1 4-5: KV.GET @1 → [('105', 'application/json', 0)]"),

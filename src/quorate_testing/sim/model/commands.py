@@ -95,6 +95,14 @@ def _append(step: Step, key: Key, more: str) -> int:
     return len(value + more)
 
 
+def _old_value(step: Step, key: Key) -> str | None:
+    """For a command that returns the value and resets it."""
+    old = key.get(STRING)
+    if old is not None and is_number(old):
+        step.drained.update(fact for fact in key.facts() if isinstance(fact.value, int))
+    return old
+
+
 def _strings(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["GET"]:
@@ -112,11 +120,11 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
                 _put(key, value, own_end=end)
             return "OK"
         case ["GETSET", value]:
-            old = key.get(STRING)
+            old = _old_value(step, key)
             _put(key, value)
             return old
         case ["GETDEL"]:
-            old = key.get(STRING)
+            old = _old_value(step, key)
             if old is not None:
                 _remove_taken(key)
             elif not step.binds_lifetime and key.choose.maybe():

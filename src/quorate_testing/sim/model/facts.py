@@ -83,6 +83,8 @@ class State(NamedTuple):
 
     facts: frozenset[Fact] = frozenset()
     removed: frozenset[Fact] = frozenset()
+    drained: frozenset[Fact] = frozenset()
+    """The increments that this command itself has returned and reset."""
 
     def merge(self, other: State) -> State:
         removed = self.removed | other.removed

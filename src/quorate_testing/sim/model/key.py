@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from quorate_testing.sim.model.choices import Chooser
@@ -60,6 +60,8 @@ class Step:
     """Siblings that it has not seen, and may be later than by the clock."""
     overruled: set[Fact]
     choose: Chooser
+    drained: set[Fact] = field(default_factory=set)
+    """The increments in the replies of GETSET and GETDEL."""
 
 
 class Key:

@@ -6,7 +6,8 @@
   others. Where operations do not overlap, this leaves one possibility.
 - While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it. In an
   `lww` bucket of one region, that holds for acknowledged APPENDs under any fault.
-- Of two GETDELs that return a value, one sees the other, under any fault and in any regions.
+- Of two GETDELs that return a value, one sees the other, under any fault and in any regions. Nor do two GETSETs or
+  GETDELs return the same increment.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 """
 
@@ -113,6 +114,11 @@ class Operation:
     def takes_value(self) -> bool:
         is_taken = self.commands[0][0] == "GETDEL" and any(isinstance(reply, str) for reply in self.replies or ())
         return is_taken and self.edits_in_one_step and len(self.conflicts) == 1
+
+    @property
+    def drains_alone(self) -> bool:
+        """No other operation returns the increments that it returns and resets."""
+        return self.known and not self.any_reply and self.edits_in_one_step and len(self.conflicts) == 1
 
     @property
     def reads_only(self) -> bool:
@@ -445,6 +451,8 @@ class _Search:
                 fits = not any(isinstance(reply, commands.Error) for reply in replies or ())
             else:
                 fits = not operation.known or commands.matches_all(replies, operation.replies)
+            if state.drained and any(state.drained & other.drained for _, other in recent):
+                continue
             if fits and state not in found:
                 found.add(state)
                 yield state
@@ -516,7 +524,8 @@ class _Search:
             else:
                 replies.append(commands.run(step, words))
             step.write += 1
-        return replies, State(frozenset(step.facts), view.removed | (view.facts - step.facts) | step.overruled)
+        removed = view.removed | (view.facts - step.facts) | step.overruled
+        return replies, State(frozenset(step.facts), removed, frozenset(step.drained if operation.drains_alone else ()))
 
 
 def _mask(numbers: Iterator[int] | list[int]) -> int:
