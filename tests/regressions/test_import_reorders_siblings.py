@@ -22,12 +22,12 @@ from quorate.cli.common import retry
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.connections.link import reply_error
+from quorate.cli.connections.new_options import NewOption
 from quorate.cli.import_export.export_format import Value, read_line, write_line
 from quorate.cli.import_export.exporter import Exporter
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import open_rows
-from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire.protocol import Command
 from quorate.core.record import EMPTY_CONTEXT
@@ -68,10 +68,15 @@ class Calls:
         return reply
 
 
+def access_with(calls: Calls) -> ClusterAccess:
+    access = ClusterAccess.__new__(ClusterAccess)
+    access.calls, access.lifetimes = cast(AsyncCalls, calls), NewOption(b"LIFETIMES")
+    return access
+
+
 def exported(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
     async def export() -> list[bytes]:
-        source = Bucket(cast(AsyncCalls, Calls(cluster, (1,))), b"b", None)
-        return [line async for line in Exporter(source, Patience()).lines()]
+        return [line async for line in Exporter(access_with(Calls(cluster, (1,))).source(b"b"), Patience()).lines()]
 
     rows = dict(map(read_line, asyncio.run(export())))
     return {key: [value.data for value in values] for key, values in rows.items()}

@@ -79,9 +79,10 @@ def test_an_immediate_retry_is_not_applied_twice_either(conflicts: str) -> None:
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
-@pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100"])
+@pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100", "PXAT {}"])
 def test_a_retry_is_done_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
     cluster = Cluster(f"conflicts={conflicts}")
+    options = options.format(cluster.ports[1].wall_ms() + 100_000)
     cluster.attempt(kind, 0, options)
     cluster.world.run(3_000)
     before = cluster.held()

@@ -70,6 +70,31 @@ def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
         contents.check_changes(nodes)
 
 
+def test_todays_export_and_import_work_with_older_nodes(nodes, rolling_release):
+    nodes.found(rolling_release, 1)
+    for conflicts in ("siblings", "none"):
+        with nodes.redis(1) as db:
+            for bucket in (conflicts, f"{conflicts}-copy"):
+                nodes.run(rolling_release, "bucket", "set", bucket, f"conflicts={conflicts}", "ttl=1000")
+            db.hset(f"{conflicts}:hash", "f", 1)
+            db.set(f"{conflicts}:own", "v", px=500_500)
+            db.set(f"{conflicts}:permanent", "v")
+            db.persist(f"{conflicts}:permanent")
+            nodes.run(CURRENT, "export", conflicts, "export.jsonl")
+            nodes.run(CURRENT, "import", f"{conflicts}-copy", "export.jsonl")
+            found = [db.ttl(f"{conflicts}-copy:{key}") for key in ("hash", "own", "permanent")]
+            assert 800 < found[0] <= 1_002 and 300 < found[1] <= 502 and found[2] == -1
+
+
+def test_the_export_of_a_release_works_with_todays_nodes(nodes, rolling_release):
+    nodes.found(CURRENT, 1)
+    for conflicts in ("siblings", "none"):
+        nodes.run(CURRENT, "bucket", "set", conflicts, f"conflicts={conflicts}", "ttl=1000")
+        with nodes.redis(1) as db:
+            db.hset(f"{conflicts}:hash", "f", 1)
+        assert '"expires"' in nodes.run(rolling_release, "export", conflicts)
+
+
 def test_the_command_line_keeps_keys_apart_that_begin_with_the_default_bucket(nodes, release):
     nodes.found(release, 1)
     nodes.stop()

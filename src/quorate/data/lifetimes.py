@@ -7,8 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.core.buckets import TTL_S_MAX
-from quorate.core.record import Context
+from quorate.core.causality.dotted_version_vectors import own_expiry_ms
+from quorate.core.record import Context, Sibling
 from quorate.core.store import PutRequest
 from quorate.data.keys import Key
 
@@ -24,6 +27,16 @@ def expiry_after(ttl_ms: int, now_ms: int) -> int:
 
 def ttl_until(expiry_ms: int, now_ms: int) -> int:
     return min(max(1, expiry_ms - now_ms), TTL_MS_MAX) if expiry_ms > 0 else expiry_ms
+
+
+def follows_bucket(value: Sibling) -> bool:
+    """True if the value has no lifetime of its own."""
+    return own_expiry_ms(value.kind, value.expiry_ms) == BUCKET
+
+
+def expiring_at(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
+    """`request` with this exact expiry, and with a ttl for coordinators of an older release."""
+    return replace(request, ttl_ms=ttl_until(expiry_ms, now_ms), expiry_ms=min(expiry_ms, now_ms + TTL_MS_MAX))
 
 
 def string_put(

@@ -100,6 +100,8 @@ def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) 
     if found.collection is None:
         return now_ms
     expiry_ms = found.collection.expiry_ms
+    if request.expiry_ms:
+        return now_ms if request.expiry_ms == expiry_ms else None
     if request.ttl_ms < 0:
         return now_ms if found.own_expiry_ms < 0 else None
     if not request.ttl_ms or not expiry_ms:

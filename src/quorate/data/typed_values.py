@@ -40,6 +40,7 @@ from quorate.core.steps import Divided, finished
 from quorate.core.store import Collection, GetResult, PutRequest
 from quorate.data import long_json
 from quorate.data.keys import STREAMS_NEED, check_cell_name
+from quorate.data.lifetimes import expiry_after
 from quorate.data.types.streams import documents as streams
 
 MEDIA_TYPES: Final = {
@@ -73,7 +74,7 @@ def as_sibling(collection: Collection) -> Divided[Sibling]:
     else:
         document = yield from _document_of(kind, cells)
     value = yield from long_json.encoded(document)
-    return Sibling(last.actor, last.counter, collection.time, value, MEDIA_TYPES[kind], expiry_ms=collection.expiry_ms)
+    return Sibling(*last.dot, collection.time, value, MEDIA_TYPES[kind], collection.kind, collection.expiry_ms)
 
 
 def _document_of(kind: bytes, cells: Cells) -> Divided[Any]:
@@ -146,7 +147,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
         if not len(changes) % _MEMBERS_PER_STEP:
             yield
     if request.ttl_ms >= 0 and len(changes) > 1:
-        changes.append(Change(ASSIGN, EXPIRY, now_ms + request.ttl_ms if request.ttl_ms else 0))
+        changes.append(Change(ASSIGN, EXPIRY, request.expiry_ms or expiry_after(request.ttl_ms, now_ms)))
     return PutRequest(
         request.bucket,
         request.key,

@@ -9,8 +9,7 @@ import pytest
 
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value, write_line
-from quorate.cli.import_export.exporter import Exporter
-from quorate.client.values import Got
+from quorate.cli.import_export.exporter import Exporter, Stored
 from quorate.core.errors import CallerError
 
 
@@ -43,7 +42,7 @@ class FakeSource:
         first = int(cursor or 0)
         return [str(number) for number in range(first, min(100, first + 30))], str(first + 30) if first < 90 else ""
 
-    async def get(self, key: str) -> Got:
+    async def get(self, key: str) -> Stored:
         self.running += 1
         self.most = max(self.most, self.running)
         try:
@@ -51,7 +50,7 @@ class FakeSource:
                 await asyncio.sleep(0)
             if self.bad and key == "50":
                 raise CallerError("bad")
-            return Got("", [] if key.endswith("7") else [[key.encode(), b"", 0, 0]])
+            return Stored(b"", [] if key.endswith("7") else [Value(key.encode(), "", 0)])
         finally:
             self.running -= 1
 

@@ -18,9 +18,10 @@ from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.link import reply_error
+from quorate.cli.connections.new_options import NewOption
 from quorate.cli.import_export import old_nodes, whole_export
-from quorate.cli.import_export.export_format import read_line
-from quorate.client.values import Got
+from quorate.cli.import_export.export_format import read_line, read_value
+from quorate.cli.import_export.exporter import Stored
 from quorate.core.errors import CallerError, Forbidden, Overloaded, Unavailable
 from quorate.core.measures import LatencyHistogram
 from quorate.core.store import PutRequest
@@ -38,6 +39,7 @@ class Scene:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, level: int, old: tuple[str, ...] = ()) -> None:
         self.cluster = TransactionCluster(level=level)
         self.meanwhile: Callable[[tuple[Any, ...]], object] = lambda words: None
+        self.lifetimes = NewOption(b"LIFETIMES")
         self.gets = 0
         self.is_admin = True
         scene = self
@@ -97,17 +99,17 @@ class Scene:
     def addresses(self) -> list[str]:
         return ["1", "2", "3"]
 
-    def bucket(self, name: bytes) -> Scene:
+    def source(self, name: bytes) -> Scene:
         return self
 
     async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]:
         after, keys = self.call(3, "KV.KEYS", "b", "CURSOR", cursor)
         return [key.decode() for key in keys], after.decode()
 
-    async def get(self, key: str) -> Got:
+    async def get(self, key: str) -> Stored:
         self.gets += 1
         context, rows = self.call(3, "KV.GET", f"b:{key}")
-        return Got(context.decode(), rows)
+        return Stored(context, [read_value(row[0], row[1], row[3]) for row in rows])
 
     def export(self, patience_s: float = 0) -> dict[bytes, int]:
         out, access = io.BytesIO(), self

@@ -183,7 +183,7 @@ def test_only_an_export_that_may_be_of_format_1_gets_the_ttl_of_the_bucket(other
 @pytest.mark.parametrize("key_field", [None, "key"])
 def test_an_export_of_a_later_format_is_refused(key_field):
     with pytest.raises(NewerFormat):
-        open_rows(Path("f"), io.BytesIO(b'{"export_format":3,"key":"a"}\n' + OLD_LINE), key_field)
+        open_rows(Path("f"), io.BytesIO(b'{"export_format":4,"key":"a"}\n' + OLD_LINE), key_field)
 
 
 def test_an_import_that_the_first_release_began_is_resumed(tmp_path):

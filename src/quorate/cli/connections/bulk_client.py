@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import time
+from functools import partial
 from math import ceil
 from typing import Any
 
+from quorate.cli.connections.new_options import NewOption
 from quorate.cli.connections.tls import tls_context
-from quorate.cli.import_export.export_format import Value
+from quorate.cli.import_export.export_format import Value, read_value
+from quorate.cli.import_export.exporter import Stored
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import Command, Safety, encode, option
+from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import canonical_name, slot_of_name
@@ -26,6 +29,8 @@ class ClusterAccess:
         self._node = node
         self.password = password
         self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context())
+        self.lifetimes = NewOption(b"LIFETIMES")
+        """Of the commands that an export reads with."""
 
     async def __aenter__(self) -> ClusterAccess:
         await self.calls.start()
@@ -42,6 +47,9 @@ class ClusterAccess:
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
 
+    def source(self, name: bytes) -> BucketSource:
+        return BucketSource(self, name)
+
     def addresses(self) -> list[str]:
         """Those that were given, and then the members'."""
         members = self.calls.member_addresses()
@@ -54,7 +62,11 @@ class ClusterAccess:
 
     async def part(self, bucket: bytes, key: bytes, cursor: bytes) -> list[Any]:
         """See `exporter.ReadPart`."""
-        reply: list[Any] = await self.calls.execute(_command(b"KV.GETPART", bucket, key, list, cursor), bucket, None)
+
+        async def read(*option: bytes) -> Any:
+            return await self.calls.execute(_command(b"KV.GETPART", bucket, key, list, cursor, *option), bucket, None)
+
+        reply: list[Any] = await self.lifetimes.send(read)
         return reply
 
 
@@ -64,6 +76,33 @@ def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: 
     return Command(verb.decode(), encode(verb, name, *arguments), expects, Safety.READ, slot_of_name(name))
 
 
+def _extended(command: Command, *arguments: bytes) -> Command:
+    """`command` with more arguments."""
+    count, rest = command.head[1:].split(b"\r\n", 1)
+    added = encode(*arguments).split(b"\r\n", 1)[1]
+    command.head = b"*%d\r\n%b%b" % (int(count) + len(arguments), rest, added)
+    return command
+
+
+class BucketSource:
+    """Reads a bucket for an export. See `exporter.Source`."""
+
+    def __init__(self, access: ClusterAccess, bucket: bytes) -> None:
+        self._access = access
+        self._bucket = bucket
+
+    async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]:
+        return await self._access.bucket(self._bucket).keys_page(prefix, limit, cursor)
+
+    async def get(self, key: str) -> Stored:
+        context, rows, *_ = await self._access.lifetimes.send(partial(self._get, key))
+        return Stored(context, [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows])
+
+    async def _get(self, key: str, *option: bytes) -> Any:
+        command = _extended(commands.get_command(self._bucket, key, None), *option)
+        return await self._access.calls.execute(command, self._bucket, None)
+
+
 class BucketSink:
     """Puts values into a bucket, or its `staged` bucket generation, with operation ids from outside (`importer`)."""
 
@@ -71,26 +110,40 @@ class BucketSink:
         self._staged = staged
         self._calls = access.calls
         self._bucket = bucket
+        self._exact_expiry = NewOption(b"PXAT")
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """See `importer.Sink`. Raises `CallerError`, `Unavailable`, `OutcomeUnknown`."""
-        ttl = value.expires_ms
-        if ttl:
-            ttl = min(TTL_S_MAX, max(1, ceil(ttl / 1000 - time.time())))
+        put = partial(self._put, key, value, operation, context, age_ms)
+        return await (self._exact_expiry.send(put) if value.expires_ms else put())
+
+    async def _put(
+        self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float, exact: bytes = b""
+    ) -> str:
+        lifetime = _lifetime_option(value.expires_ms, exact)
         if value.members_before:
-            words = [b"%d" % value.members_before, value.content_type.encode(), value.data]
-            words += [] if ttl is None else [b"TTL", b"%d" % ttl]
+            words = [b"%d" % value.members_before, value.content_type.encode(), value.data, *lifetime]
             command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
             await self._calls.execute(self._directed(command), self._bucket, None)
             return ""
         command = commands.put_command(
-            self._bucket, key, value.data, operation, context, None, ttl, value.content_type, None, False
+            self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
         )
         # A resumed import may send it again. Only writes that are marked from the first attempt on are still recognised
         # after a client has replaced them (`Sibling.ended`).
         command.repeated, command.age_ms = True, age_ms
-        reply: bytes = await self._calls.execute(self._directed(command), self._bucket, None)
+        reply: bytes = await self._calls.execute(self._directed(_extended(command, *lifetime)), self._bucket, None)
         return reply.decode("ascii")
+
+    async def has_ttl(self) -> bool:
+        """See `importer.Sink`."""
+        return bool((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
+
+    async def exists(self, key: bytes) -> bool:
+        """See `importer.Sink`."""
+        if self._staged:
+            return bool(await self.values(key))
+        return bool(await self._calls.execute(_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
 
     async def begins_with(self, key: bytes, value: Value) -> bool:
         """See `importer.Sink`."""
@@ -112,10 +165,16 @@ class BucketSink:
         return [sibling[0] for sibling in siblings]
 
     def _directed(self, command: Command) -> Command:
-        if self._staged:
-            count, rest = command.head[1:].split(b"\r\n", 1)
-            command.head = b"*%d\r\n%b%b" % (int(count) + 2, rest, option(b"STAGED", b"%d" % self._staged))
-        return command
+        return _extended(command, b"STAGED", b"%d" % self._staged) if self._staged else command
+
+
+def _lifetime_option(expires_ms: int | None, exact: bytes) -> list[bytes]:
+    """`exact`: the name of the option for an expiry, if the nodes have it. Otherwise it is rounded up to seconds."""
+    if not expires_ms:
+        return [] if expires_ms is None else [b"TTL", b"0"]
+    if exact:
+        return [exact, b"%d" % expires_ms]
+    return [b"TTL", b"%d" % min(TTL_S_MAX, max(1, ceil(expires_ms / 1000 - time.time())))]
 
 
 def _members(document: bytes) -> list[Any]:

@@ -38,6 +38,14 @@ from quorate.core.plain_text import printable, printable_json
 from quorate.server.directory.json_files import reason
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
+_OLD_NODES = (
+    "A node is too old to report which lifetimes come from the bucket's ttl. After an import, writes will not renew "
+    "them. To avoid that, upgrade all nodes and export again, or use `quorate backup`"
+)
+_NO_TTL = (
+    "The bucket has no ttl, so values that had their bucket's ttl keep their expiry, and writes will not renew it. To "
+    "avoid that, set the ttl and import again"
+)
 
 concurrency_option = click.option(
     "--batch", "concurrency", type=click.IntRange(1, CONCURRENCY_MAX), default=CONCURRENCY_DEFAULT, show_default=True,
@@ -149,8 +157,10 @@ def _import_rows(
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
             with _bar(size_of(source)) as on_progress, _reporting(journal.progress):
-                sink = BucketSink(access, name)
-                await Importer(rows, sink, journal, patience, concurrency, on_progress).run()
+                importer = Importer(rows, BucketSink(access, name), journal, patience, concurrency, on_progress)
+                await importer.run()
+            if importer.lacks_ttl:
+                click.echo(_NO_TTL, err=True)
         return journal.progress
 
     progress = asyncio.run(run())
@@ -244,23 +254,24 @@ async def _export(
         out.write(printable_json(line.decode()).encode() if escapes else line)
 
     async with connect() as access:
-        source = access.bucket(name)
-
-        async def must_be_whole() -> bool:
-            return not accepts_partial and can_split_transactions(await patience.call(source.properties))
-
-        if await must_be_whole():
+        properties = await patience.call(access.bucket(name).properties)
+        has_ttl = bool(properties["ttl"])
+        if not accepts_partial and can_split_transactions(properties):
             with _spooled(write) if is_stream else contextlib.nullcontext(out) as file:
-                count = await WholeExport(access, name, file, patience, concurrency, on_page).run()
+                count = await WholeExport(access, name, file, patience, concurrency, on_page, has_ttl).run()
         else:
-            exporter = Exporter(source, patience, concurrency, on_page, partial(access.part, name))
+            exporter = Exporter(access.source(name), patience, concurrency, on_page, partial(access.part, name))
+            names_format = has_ttl
             async for line in exporter.lines():
-                write(marked(line))
-            if await must_be_whole():
+                write(marked(line, names_format and not access.lifetimes.is_refused))
+                names_format = False
+            if not accepts_partial and can_split_transactions(await patience.call(access.bucket(name).properties)):
                 raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
             count = exporter.keys
     if terminal:
         click.echo("\r", nl=False, err=True)
+    if has_ttl and access.lifetimes.is_refused:
+        click.echo(_OLD_NODES, err=True)
     return count
 
 

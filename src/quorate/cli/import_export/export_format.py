@@ -15,6 +15,9 @@ A value without `expires` never expires. Exports of format 1 had the same fields
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
 Its own exports have no marker, and `shows_lifetimes` recognises them by what format 1 could not contain. A later format
 has to name itself in the field `export_format` of its first line.
+
+Format 3 adds `"bucket_ttl": true` to a value whose `expires` comes from its bucket's `ttl`. Only the export of a bucket
+with a `ttl` names this format, so earlier versions can read the others.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from quorate.core.errors import CallerError, NewerFormat
 from quorate.core.keyspace import check_key
 
 JSON_TYPE = "application/json"
-EXPORT_FORMAT = 2
+EXPORT_FORMAT = 3
 _MARKER = b" "
 
 
@@ -41,6 +44,13 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     """Unix milliseconds; 0: never; None: the bucket's `ttl` applies."""
     members_before: int = 0
     """Above 0: it continues a collection, of which earlier lines had this many members."""
+    by_bucket: bool = False
+    """The expiry comes from the bucket's `ttl`, so later writes renew it."""
+
+
+def read_value(data: bytes, content_type: bytes, expires_ms: int, follows_bucket: int = 0, *_: object) -> Value:
+    """The value in a node's reply. Older nodes do not send `follows_bucket`."""
+    return Value(data, content_type.decode("utf-8", "replace"), expires_ms, 0, bool(expires_ms and follows_bucket))
 
 
 class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -52,6 +62,7 @@ class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     value: msgspec.Raw = msgspec.Raw()
     value_base64: bytes | None = None
     expires: datetime | None = None
+    bucket_ttl: bool = False
     siblings: list[_Line] = []
     export_format: int | None = None
     members_before: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -89,8 +100,10 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
     return key, values
 
 
-def marked(line: bytes) -> bytes:
+def marked(line: bytes, names_format: bool = False) -> bytes:
     """A line of `write_line` with the marker of its format."""
+    if names_format:
+        line = b'%b,"export_format":%d}\n' % (line[:-2], EXPORT_FORMAT)
     return line[:-1] + _MARKER + b"\n"
 
 
@@ -126,6 +139,7 @@ def _fields_of(value: Value) -> _Line:
     line = _Line(content_type=value.content_type, members_before=value.members_before)
     if value.expires_ms:
         line.expires = datetime.fromtimestamp(value.expires_ms / 1000, UTC)
+        line.bucket_ttl = value.by_bucket
     try:
         text = data.decode("utf-8")
         if value.content_type != JSON_TYPE:
@@ -153,4 +167,4 @@ def _value_of(line: _Line) -> Value:
         if line.content_type != JSON_TYPE:
             data = msgspec.json.decode(data, type=str).encode()
     expires_ms = 0 if line.expires is None else round(line.expires.timestamp() * 1000)
-    return Value(data, line.content_type, expires_ms, line.members_before)
+    return Value(data, line.content_type, expires_ms, line.members_before, line.bucket_ttl and bool(expires_ms))

@@ -9,10 +9,12 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
 
 from quorate.cli.common.retry import Patience
-from quorate.cli.import_export.export_format import Value, write_line
+from quorate.cli.import_export.export_format import Value, read_value, write_line
 from quorate.core.errors import CallerError
 from quorate.core.limits import LIST_PAGE_KEYS_MAX
 from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
@@ -30,22 +32,33 @@ def can_split_transactions(properties: dict[str, Any]) -> bool:
 
 
 async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]]]) -> AsyncIterator[bytes]:
-    """The lines of a collection that is too large for one. `read(cursor)` gives a part, as KV.GETPART does."""
-    cursor, members = b"", 0
+    """The lines of a collection that is too large for one. `read(cursor)` gives a part, as KV.GETPART does.
+
+    All lines get the lifetime of the first. Otherwise an import could find that only some have expired.
+    """
+    cursor, members, first = b"", 0, None
     while part := await read(cursor):
-        data, content_type, expires_ms, count, cursor = part
-        yield write_line(key, [Value(data, content_type.decode(), expires_ms, members)])
+        data, content_type, expires_ms, count, cursor, *more = part
+        first = first or read_value(b"", content_type, expires_ms, *more)
+        yield write_line(key, [replace(first, data=data, members_before=members)])
         members += count
         if not cursor:
             return
 
 
+class Stored(NamedTuple):
+    """What a key holds."""
+
+    context: bytes
+    values: list[Value]
+
+
 class Source(Protocol):
-    """A bucket to read, such as `quorate.aio.Bucket`."""
+    """A bucket to read."""
 
-    async def keys_page(self, prefix: Any = ..., limit: int = ..., cursor: str = ...) -> tuple[list[str], str]: ...
+    async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]: ...
 
-    async def get(self, key: Any) -> Any: ...
+    async def get(self, key: str) -> Stored: ...
 
 
 class Exporter:
@@ -114,7 +127,6 @@ class Exporter:
             if self._read_part is None or TOO_LARGE_FOR_ONE_VALUE not in str(error):
                 raise
             return None
-        if not got:
+        if not got.values:
             return b""  # Deleted since it was listed.
-        values = [Value(each.data, each.content_type, each.expires_ms) for each in got.siblings]
-        return write_line(key.encode("utf-8", "surrogateescape"), values)
+        return write_line(key.encode("utf-8", "surrogateescape"), got.values)

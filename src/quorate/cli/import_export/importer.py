@@ -7,6 +7,9 @@ made of the import's name and its place in the file, so a row that is sent again
 resumed import) is the same write, and does not replace what clients have written since. If the cluster cannot tell
 whether such a row was stored, its key stays as it is, and the row is reported as rejected.
 
+A value that had its bucket's `ttl` gets the `ttl` of the new bucket, unless it has expired. If that bucket has none,
+the value keeps its expiry.
+
 Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
 which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
 """
@@ -20,6 +23,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value
@@ -60,6 +65,14 @@ class Sink(Protocol):
         """
         ...
 
+    async def has_ttl(self) -> bool:
+        """True if the bucket has a `ttl`. Raises `QuorateError`."""
+        ...
+
+    async def exists(self, key: bytes) -> bool:
+        """Raises `QuorateError`."""
+        ...
+
     async def begins_with(self, key: bytes, value: Value) -> bool:
         """True if `key` holds a collection whose first members are those of `value`. Raises `QuorateError`."""
         ...
@@ -87,6 +100,15 @@ class Importer:
         self._in_bulk = in_bulk
         self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
         """What an earlier run may have sent."""
+        self._has_ttl: bool | None = None
+        """None until a value needs it."""
+        self._expired_key: bytes | None = None
+        """The key of the last value with a bucket's `ttl`, if that value had expired before any run sent it."""
+
+    @property
+    def lacks_ttl(self) -> bool:
+        """True if values had their bucket's `ttl`, and this bucket has none."""
+        return self._has_ttl is False
 
     async def run(self) -> None:
         """Import until the end of the file. However it ends, the journal has the position.
@@ -101,7 +123,8 @@ class Importer:
                     progress.sent_ms = int(time.time() * 1000)
                 progress.sent_line = max(progress.sent_line, self._rows.line)
                 self._journal.save()
-                rejected = await self._store(batch if self._in_bulk is None else await self._in_bulk(batch))
+                timed = await self._with_bucket_ttl(batch)
+                rejected = await self._store(timed if self._in_bulk is None else await self._in_bulk(timed))
                 if rejected:
                     self._journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)
@@ -118,6 +141,30 @@ class Importer:
             if self._rows.offset - begin > BATCH_BYTES_MAX:
                 break
         return batch
+
+    async def _with_bucket_ttl(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
+        """`batch`, without the expiry of those values that get the bucket's `ttl`."""
+        if not any(value.by_bucket for row in batch if isinstance(row, Row) for value in row.values):
+            return batch
+        if self._has_ttl is None:
+            self._has_ttl = await self._patience.call(self._sink.has_ttl)
+        if not self._has_ttl:
+            return batch
+        return [
+            replace(row, values=[self._renewed(row, one) for one in row.values]) if isinstance(row, Row) else row
+            for row in batch
+        ]
+
+    def _renewed(self, row: Row, value: Value) -> Value:
+        """The first part of a collection decides for all its parts, however much later they come."""
+        if not value.by_bucket or not value.expires_ms:
+            return value
+        has_expired = row.key == self._expired_key
+        if not value.members_before:
+            has_expired = value.expires_ms <= time.time() * 1000
+            may_be_stored = row.line <= self._sent_line and value.expires_ms > self._sent_ms
+            self._expired_key = row.key if has_expired and not may_be_stored else None
+        return value if has_expired else replace(value, expires_ms=None)
 
     async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
         """Store the rows of a batch; gives those that cannot be stored, in the order of the file."""
@@ -174,6 +221,10 @@ class Importer:
                 raise
 
     async def _put(self, row: Row) -> None:
+        first = row.values[0]
+        is_renewed_part = first.members_before and first.by_bucket and first.expires_ms is None
+        if is_renewed_part and not await self._patience.call(partial(self._sink.exists, row.key)):
+            return  # The earlier parts have expired, and this one must not bring back some of the members.
         now_ms = time.time() * 1000
         context = "" if len(row.values) > 1 else None
         for index, value in enumerate(row.values):

@@ -19,8 +19,8 @@ from typing import Any, BinaryIO, Final
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import Link
-from quorate.cli.import_export.export_format import Value, marked, write_line
-from quorate.cli.import_export.exporter import Exporter, lines_in_parts
+from quorate.cli.import_export.export_format import marked, read_value, write_line
+from quorate.cli.import_export.exporter import Exporter, Stored, lines_in_parts
 from quorate.cli.import_export.old_nodes import OldNodes
 from quorate.core.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 
@@ -39,7 +39,10 @@ _OLD_NODES: Final = (
 
 
 class WholeExport:
-    """Writes to `out`, which it may empty again. `on_keys(keys so far)` follows each page."""
+    """Writes to `out`, which it may empty again. `on_keys(keys so far)` follows each page.
+
+    `has_ttl`: the bucket has one.
+    """
 
     def __init__(
         self,
@@ -49,6 +52,7 @@ class WholeExport:
         patience: Patience,
         concurrency: int,
         on_keys: Callable[[int], None],
+        has_ttl: bool = False,
     ) -> None:
         self._access = access
         self._bucket = bucket
@@ -56,6 +60,8 @@ class WholeExport:
         self._patience = patience
         self._concurrency = concurrency
         self._on_keys = on_keys
+        self._has_ttl = has_ttl
+        self._is_empty = True
         self._link: Link | None = None
         self._are_old = False
         self._has_new_node = False
@@ -89,8 +95,7 @@ class WholeExport:
             cursor, rows = await self._read("READ", number, cursor)
             for key, values in rows:
                 if values:
-                    found = [Value(data, content_type.decode(), expiry) for data, content_type, expiry in values]
-                    self._out.write(marked(write_line(key, found)))
+                    self._write_line(write_line(key, [read_value(*value) for value in values]))
                 else:
                     await self._write(lines_in_parts(key, partial(self._read, "PART", number, key)))
             keys += len(rows)
@@ -100,7 +105,8 @@ class WholeExport:
 
     async def _read(self, *arguments: bytes | str | int) -> Any:
         """A busy node still has the snapshot."""
-        return await self._patience.call(partial(self._ask, *arguments), only_overloaded=True)
+        read = partial(self._access.lifetimes.send, partial(self._ask, *arguments))
+        return await self._patience.call(read, only_overloaded=True)
 
     async def _passes(self) -> int:
         before = None
@@ -118,7 +124,7 @@ class WholeExport:
         raise Unavailable(_KEEPS_CHANGING)
 
     async def _quiet_pass(self) -> int:
-        nodes, source = OldNodes(self._access), self._access.bucket(self._bucket)
+        nodes, source = OldNodes(self._access), self._access.source(self._bucket)
         read_part = partial(self._access.part, self._bucket)
         for _ in range(_PASSES_MAX):
             self._empty()
@@ -132,9 +138,14 @@ class WholeExport:
 
     async def _write(self, lines: AsyncIterator[bytes]) -> None:
         async for line in lines:
-            self._out.write(marked(line))
+            self._write_line(line)
+
+    def _write_line(self, line: bytes) -> None:
+        self._out.write(marked(line, self._is_empty and self._has_ttl and not self._access.lifetimes.is_refused))
+        self._is_empty = False
 
     def _empty(self) -> None:
+        self._is_empty = True
         self._out.seek(0)
         self._out.truncate()
 
@@ -189,15 +200,15 @@ class _Versions:
         self._access = access
         self._bucket = bucket
         self._ask = ask
-        self._source = access.bucket(bucket)
+        self._source = access.source(bucket)
         self.sum = 0
         self.has_parts = False
 
-    async def keys_page(self, prefix: Any = "", limit: int = 0, cursor: str = "") -> tuple[list[str], str]:
+    async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]:
         page = await self._ask("KEYS", cursor)
         return [key.decode("utf-8", "surrogateescape") for key in page[1]], page[0].decode()
 
-    async def get(self, key: Any) -> Any:
+    async def get(self, key: str) -> Stored:
         got = await self._source.get(key)
         self._add(key, got.context)
         return got

@@ -4,12 +4,14 @@ A context travels as an opaque token and belongs to one key. A put or delete wit
 seen; without one it replaces everything that is there. The empty string stands for "nothing seen": a put with it leaves
 its value beside what is there.
 
-    KV.GET key [R n] [TIMEOUT ms]    -> [context, [[value, content-type, written, expires] ...]]
-    KV.PUT key value [CTX c] [W n] [TTL s] [TYPE content-type] [OP id] [STRICT] [TIMEOUT ms] [IF condition]  -> context
-    KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                                    -> context
+    KV.GET key [R n] [TIMEOUT ms] [LIFETIMES]    -> [context, [[value, content-type, written, expires] ...]]
+    KV.PUT key value [TTL s | PXAT unix-ms] [TYPE content-type] [the options of KV.DEL]  -> context
+    KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                -> context
 
 KV.GET lists the oldest sibling first. `written` and `expires` are Unix milliseconds; 0: the value never expires.
 The Python client of the first release gets rows without `expires` (see `first_release`).
+`LIFETIMES` appends to each row 1 if the value follows the bucket's `ttl`, or 0 if its lifetime is its own. Rejected:
+always appending that, because released clients demand an exact number of elements.
 `TIMEOUT ms@clock` also says when the client sent the command, by its own clock.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional; the last one: if
@@ -43,6 +45,7 @@ from quorate.core.record import Context, Sibling
 from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
+from quorate.data.lifetimes import expiring_at, follows_bucket
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
 
@@ -69,6 +72,18 @@ class PendingKvGet(PendingReply):
 
     def on_whole(self, result: GetResult | Failure) -> None:
         self.fill(got(result) if isinstance(result, GetResult) else replies.failure(result))
+
+
+class PendingGetWithLifetimes(PendingKvGet):
+    def on_whole(self, result: GetResult | Failure) -> None:
+        if isinstance(result, Failure):
+            self.fill(replies.failure(result))
+            return
+        rows = [
+            [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(follows_bucket(one))]
+            for one in siblings_of(result)
+        ]
+        self.fill(replies.encode([context_token(result.context), rows], False))
 
 
 class PendingFirstReleaseGet(PendingKvGet):
@@ -130,11 +145,17 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(limit))
+        if b"LIFETIMES" in options:
+            _get(connection, request, PendingGetWithLifetimes(connection, connection.resp3))
+            return
         if connection.client_release >= first_release.POSSIBLY_FIRST and _answered_in_first_form(
             connection, request, limit
         ):
             return
-    pending = PendingKvGet(connection, connection.resp3)
+    _get(connection, request, PendingKvGet(connection, connection.resp3))
+
+
+def _get(connection: RespConnection, request: GetRequest, pending: PendingKvGet) -> None:
     pending.request = request
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
@@ -145,10 +166,7 @@ def _answered_in_first_form(connection: RespConnection, request: GetRequest, lim
     connection.client_release = first_release.after_get(connection.client_release, limit)
     if connection.client_release != first_release.FIRST:
         return False
-    pending = PendingFirstReleaseGet(connection, False)
-    pending.request = request
-    connection.pending.append(pending)
-    connection.store.get(request, pending.on_result)
+    _get(connection, request, PendingFirstReleaseGet(connection, False))
     return True
 
 
@@ -180,12 +198,21 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             strict=b"STRICT" in options,
             condition=condition,
         )
+        if b"PXAT" in options:
+            request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
         if limit[2] is not None:
             request = _as_repeat(connection, request, limit[0], limit[2])
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
     put(connection, request)
+
+
+def with_exact_expiry(request: PutRequest, options: dict[bytes, Any], now_ms: int) -> PutRequest:
+    """`request` with the option PXAT. Raises `CallerError`."""
+    if b"TTL" in options:
+        raise CallerError("syntax error: options TTL and PXAT exclude each other")
+    return expiring_at(request, options[b"PXAT"], now_ms)
 
 
 def _put_typed(connection: RespConnection, request: PutRequest) -> None:
@@ -279,6 +306,7 @@ _GET_OPTIONS: Final[dict[bytes, Convert]] = {
     **_STAGED,
     b"R": integer_option("R", 1, REPLICAS_MAX),
     b"TIMEOUT": time_limit,
+    b"LIFETIMES": flag,
 }
 _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CTX": decode_context,
@@ -288,7 +316,8 @@ _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TIMEOUT": time_limit,
     b"IF": bytes,
 }
-_PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, **_STAGED, b"TTL": _ttl_ms, b"TYPE": content_type}
+PXAT: Final[dict[bytes, Convert]] = {b"PXAT": integer_option("PXAT (Unix milliseconds)", 1, COUNT_MAX)}
+_PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, **_STAGED, b"TTL": _ttl_ms, **PXAT, b"TYPE": content_type}
 
 COMMANDS = [
     direct("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),

@@ -8,31 +8,39 @@ from quorate.api.arguments import Convert, content_type, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import READ, WRITE
-from quorate.api.resp.options import parse_options
+from quorate.api.resp.commands.kv import PXAT, with_exact_expiry
+from quorate.api.resp.options import flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
 from quorate.core.keyspace import stored_bucket
 from quorate.core.ranges import COUNT_MAX
 from quorate.core.store import PutRequest
 from quorate.data import typed_parts
+from quorate.data.lifetimes import follows_bucket
 from quorate.data.rights import Need, require
 
 
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:
-    """KV.GETPART key [cursor] gives [value, content type, expiry, members, next cursor], or an empty array."""
+    """KV.GETPART key [cursor [LIFETIMES]] gives [value, content type, expiry, members, next cursor], or []."""
+    lifetimes = asks_for_lifetimes(arguments, 3)
     part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
-    return encoded_part(part, call.resp3)
+    return encoded_part(part, lifetimes, call.resp3)
 
 
-def encoded_part(part: typed_parts.Part | None, resp3: bool) -> bytes:
+def asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
+    """True if the option LIFETIMES stands at `start`. It appends an element, as in KV.GET. Raises `CallerError`."""
+    return bool(parse_options(arguments, start, {b"LIFETIMES": flag}))
+
+
+def encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
     if part is None:
         return replies.array([])
     value = part.value
     fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
-    return replies.encode(fields, resp3)
+    return replies.encode([*fields, int(follows_bucket(value))] if lifetimes else fields, resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
-    """KV.PUTPART key members-before content-type value [TTL seconds] [STAGED bucket-generation]"""
+    """KV.PUTPART key members-before content-type value [TTL seconds | PXAT unix-ms] [STAGED bucket-generation]"""
     before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
     kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
     bucket, key = call.key(arguments[1])
@@ -40,16 +48,20 @@ async def put_part(call: Call, arguments: list[bytes]) -> bytes:
         require(call.account, Need.ADMIN)
         bucket = stored_bucket(bucket, options[b"STAGED"])
     ttl_ms = 1000 * options[b"TTL"] if b"TTL" in options else -1
-    await typed_parts.put(call, PutRequest(bucket, key, arguments[4], kind, ttl_ms=ttl_ms), before)
+    request = PutRequest(bucket, key, arguments[4], kind, ttl_ms=ttl_ms)
+    if b"PXAT" in options:
+        request = with_exact_expiry(request, options, call.now_ms())
+    await typed_parts.put(call, request, before)
     return replies.bulk(b"OK")
 
 
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
+    **PXAT,
     b"STAGED": integer_option("STAGED", 1, COUNT_MAX),
 }
 
 COMMANDS = [
-    on_key("kv.getpart", get_part, 2, 3, "Read some members of a collection, for an export", READ, "kv"),
+    on_key("kv.getpart", get_part, 2, 4, "Read some members of a collection, for an export", READ, "kv"),
     on_key("kv.putpart", put_part, 5, 9, "Add exported members to a collection", WRITE, "kv"),
 ]

@@ -5,6 +5,8 @@
     KV.SNAPSHOT bucket PART id key cursor  -> as KV.GETPART, for a key that READ gives without values
     KV.SNAPSHOT bucket CLOSE id
 
+After their cursor, READ and PART take the option LIFETIMES of KV.GET.
+
 Without snapshots, an export checks that no transaction has run meanwhile:
 
     KV.SNAPSHOT bucket TRACED              -> 0 if no transaction has written one of its keys together with another
@@ -19,20 +21,23 @@ from quorate.api.arguments import cursor, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import READ, Command
-from quorate.api.resp.commands.parts import encoded_part
+from quorate.api.resp.commands.parts import asks_for_lifetimes, encoded_part
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import check_bucket_name, check_key
 from quorate.core.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.core.ranges import COUNT_MAX
+from quorate.core.record import Sibling
 from quorate.core.snapshots import Place, Snapshot
 from quorate.core.store import Failure, KeysRequest
 from quorate.data import snapshots
+from quorate.data.lifetimes import follows_bucket
 from quorate.data.session import Failed
 
 _USAGE: Final = (
-    "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor], PART id key cursor, CLOSE id, TRACED or KEYS [cursor]"
+    "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "
+    "TRACED or KEYS [cursor]"
 )
-_COUNTS: Final = {b"OPEN": (0,), b"READ": (1, 2), b"PART": (3,), b"CLOSE": (1,), b"TRACED": (0,), b"KEYS": (0, 1)}
+_COUNTS: Final = {b"OPEN": (0,), b"READ": (1, 2, 3), b"PART": (3, 4), b"CLOSE": (1,), b"TRACED": (0,), b"KEYS": (0, 1)}
 _ENDED: Final = Failure("unavailable", "this node has no such snapshot: it has ended, or the node has restarted")
 
 
@@ -61,16 +66,22 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
         return replies.bulk(b"OK")
     if action == b"PART":
         check_key(rest[1])
-        return encoded_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), call.resp3)
-    return await _read(call, snapshot, bucket, b"".join(rest[1:]))
+        lifetimes = asks_for_lifetimes(rest, 3)
+        return encoded_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), lifetimes, call.resp3)
+    return await _read(call, snapshot, bucket, b"".join(rest[1:2]), asks_for_lifetimes(rest, 2))
 
 
-async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes) -> bytes:
+async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
     if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
         raise CallerError("the cursor is not from an earlier page. Start again without it")
     found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
-    rows = [[key, [[one.value, one.content_type.encode(), one.expiry_ms] for one in values]] for key, values in found]
+    rows = [[key, [_fields(one, lifetimes) for one in values]] for key, values in found]
     return replies.encode([_cursor(reached), rows], call.resp3)
+
+
+def _fields(value: Sibling, lifetimes: bool) -> list[bytes | int]:
+    fields: list[bytes | int] = [value.value, value.content_type.encode(), value.expiry_ms]
+    return [*fields, int(follows_bucket(value))] if lifetimes else fields
 
 
 def _cursor(place: Place | None) -> bytes:
@@ -78,5 +89,5 @@ def _cursor(place: Place | None) -> bytes:
 
 
 COMMANDS = [
-    Command("kv.snapshot", handler_of(kv_snapshot), 3, 6, "Read a bucket with whole transactions", READ, group="kv")
+    Command("kv.snapshot", handler_of(kv_snapshot), 3, 7, "Read a bucket with whole transactions", READ, group="kv")
 ]

@@ -1,0 +1,59 @@
+"""Lifetimes through `export`, and then `import` or `bucket load`, with collections of every size."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from redis import Redis
+
+from tests.conftest import Cluster, MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+LARGE_VALUE = "x" * 500_000
+
+
+def run(cluster: Cluster, *arguments: object) -> str:
+    done = cluster.cli(*map(str, arguments))
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stderr.decode()
+
+
+def fill(db: Redis, prefix: str) -> list[str]:
+    db.incr(f"{prefix}counter")
+    db.hset(f"{prefix}small", "f", 1)
+    db.hset(f"{prefix}paged", mapping=dict.fromkeys(map(str, range(3_000)), 1))
+    for field in range(20):
+        db.hset(f"{prefix}parts", str(field), LARGE_VALUE)
+    return [prefix + key for key in ("counter", "small", "paged", "parts")]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_each_lifetime_stays_what_it_was(make_cluster: MakeCluster, tmp_path: Path, conflicts: str) -> None:
+    cluster, path = make_cluster(1, patient=True), tmp_path / "export.jsonl"
+    with Redis.from_url(f"redis://{cluster.address()}") as db:
+        for bucket, ttl in {"b": 1_000, "imported": 5_000, "loaded": 5_000, "without": 0}.items():
+            run(cluster, "bucket", "set", bucket, f"conflicts={conflicts}", f"ttl={ttl}")
+        renewed, own, permanent = fill(db, "b:"), fill(db, "b:own-"), fill(db, "b:permanent-")
+        assert all(db.pexpire(key, 900_500) for key in own) and all(map(db.persist, permanent))
+        run(cluster, "export", "b", path)
+        lines = [json.loads(line) for line in path.read_bytes().splitlines()]
+        assert [line.get("export_format") for line in lines] == [3] + [None] * (len(lines) - 1)
+        assert {f"b:{line['key']}" for line in lines if line.get("bucket_ttl")} == set(renewed)
+        assert any("members_before" in line for line in lines)
+
+        assert "no ttl" not in run(cluster, "import", "imported", path)
+        assert "no ttl" in run(cluster, "import", "without", path)
+        run(cluster, "bucket", "load", "loaded", path)
+        for bucket in ("imported", "loaded", "without"):
+            assert db.hlen(f"{bucket}:parts") == 20
+            for key in renewed + own + permanent:
+                copy = bucket + key[1:]
+                before = db.pexpiretime(copy)
+                db.incr(copy) if "counter" in key else db.hset(copy, "new", 1)
+                if key in renewed and bucket != "without":
+                    assert db.pexpiretime(key) + 4_000_000 < before < db.pexpiretime(copy), copy
+                else:
+                    assert db.pexpiretime(key) == before == db.pexpiretime(copy), copy
