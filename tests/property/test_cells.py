@@ -12,7 +12,7 @@ from itertools import permutations
 
 import pytest
 
-from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_events import SUPERSEDED_KEPT_MS, Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
@@ -104,7 +104,7 @@ class History:
         self.rng = rng
         self.lifetimes = lifetimes
         self.names = rng.choice([(COUNTER,), FIELDS])
-        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart_since_ms=1)
+        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart_since_ms=rng.choice([0, 1]))
         self.replicas = [Replica(number, rules) for number in (1, 2, 3)]
         self.now_ms = 1_000
         self.increments = 0
@@ -269,7 +269,45 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
             there.record = sync(there.record, here.record)
             there.write(now_ms, Change(EXCHANGE, b"", b"0"))
             here.record = sync(here.record, there.record)
-        assert len(here.record.cells) + len(here.record.siblings) <= 8
+        assert len(here.record.cells) + len(here.record.siblings) <= 16
+
+
+@pytest.mark.parametrize("writers", [1, 2])
+@pytest.mark.parametrize(("lifetime_ms", "cells_max"), [(5, 260), (100, 40), (1_000, 30), (60_000, 5)])
+def test_a_rate_limiter_stays_small(lifetime_ms: int, cells_max: int, writers: int) -> None:
+    replicas = [Replica(number + 1, Rules()) for number in range(writers)]
+    for step in range(1, 600):
+        now_ms, copies = 100_000 + step * lifetime_ms, [replica.record for replica in replicas]
+        for replica in replicas:
+            replica.record = sync(replica.record, copies[step % writers])
+            replica.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + lifetime_ms))
+            assert totals(replica.read(now_ms)) == {COUNTER: 1}
+            assert len(replica.record.cells) <= cells_max * writers
+    check(replicas[0].record)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    ("pauses_ms", "delay_ms"), [((2, 2, 3, 7, 30), 950), ((700, 900, 4_000), SUPERSEDED_KEPT_MS), ((2, 90, 6_000), 950)]
+)
+def test_a_generation_stays_whole_until_a_longer_lifetime_must_have_arrived(
+    seed: int, pauses_ms: tuple[int, ...], delay_ms: int
+) -> None:
+    rng, here, now_ms = random.Random(seed), Replica(1, Rules()), 100_000
+    under_way: list[tuple[int, int, Record]] = []
+    for number in range(0, 240, 2):
+        for field in (number, number + 1):
+            here.write(now_ms, Change(ASSIGN, HASH + b"%03d" % field, b"1"))
+            now_ms += rng.choice(pauses_ms)
+            under_way = [one for one in under_way if now_ms <= one[0] + delay_ms]
+            for _, first, record in under_way[:1]:
+                names = totals(got(sync(here.record, record), 1, now_ms))
+                assert list(names) == [HASH + b"%03d" % one for one in range(first, field + 1)]
+        here.write(now_ms - 1, Change(ASSIGN, EXPIRY, now_ms))
+        there = Replica(2, Rules())
+        there.record = here.record
+        there.set_lifetime(now_ms - 1, 0)
+        under_way.append((now_ms, number, there.record))
 
 
 def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few_others() -> None:

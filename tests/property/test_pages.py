@@ -148,7 +148,7 @@ steps = st.lists(
         st.tuples(st.just("merge"), replicas, replicas),
         st.tuples(st.just("prepare"), replicas, replicas),
         st.tuples(st.just("adopt"), replicas, kinds),
-        st.tuples(st.just("wait"), replicas, st.sampled_from([2_000, EXPIRED_KEPT_MS])),
+        st.tuples(st.just("wait"), replicas, st.sampled_from([2_000, 6_000, EXPIRED_KEPT_MS])),
     ),
     min_size=10,
     max_size=30,
@@ -286,13 +286,16 @@ def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, lo
             assert rehearsal.builds_on(current) and rehearsal.result == synced(pages, current, result)
 
 
-def test_a_partition_keeps_the_older_generations_once_they_have_piled_up():
-    pages, rules, paged, plain = PageSet(), Rules(1_000, apart_since_ms=1), Record({}, []), Record({}, [])
-    for number in range(1, 7):
-        now_ms = number * 2_000
-        changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 7 + number), b"") for member in range(50))
+@pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 4), (0, 6)])
+def test_pages_keep_the_same_expired_generations_as_cells(apart_since_ms: int, generations: int):
+    """A partition keeps the oldest once they have piled up. Otherwise those of the last ten seconds stay."""
+    pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
+    rules = Rules(1_000, apart_since_ms=apart_since_ms)
+    for number in range(1, 12):
+        now_ms = number * 2_100
+        changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 12 + number), b"") for member in range(50))
         model = CellWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
         model.apply(changes)
         paged, plain = written(pages, paged, changes, 1, now_ms, rules), model.result()
         assert layout.unpaged(pages, paged) == plain
-    assert 150 < len(plain.cells) < 250
+    assert len(plain.cells) // 50 == generations

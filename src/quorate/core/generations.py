@@ -14,6 +14,10 @@ Claims that overlap in time are about the same generation. The longest one of a 
 longest of all. A concurrent string that outlasts the command keeps its lifetime, and if that is the bucket's, later
 writes renew it. Claims merge as siblings and cells do, so all replicas come to the same result.
 
+Cells do not show where one expired generation ends and the next begins. So a key that keeps several has *boundaries*:
+further cells `LATEST` that claim a generation of no length. They extend no lifetime, and tell a later write where it
+can cut without splitting a value.
+
 Plain strings without cells have no generations: each sibling expires by itself.
 """
 
@@ -24,7 +28,7 @@ from typing import Final
 
 from quorate.core.causality.dotted_version_vectors import live_siblings, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.cells import COUNTER, EXPIRY, cells_of, has_names, lifetime_cells, value_cells
+from quorate.core.cells import COUNTER, EXPIRY, LATEST, cells_of, has_names, lifetime_cells, value_cells
 from quorate.core.marked_sums import without_expired
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Lifetime, Record, Sibling
 
@@ -77,6 +81,18 @@ class Generation:
 def has_generations(cells: Cells) -> bool:
     """Were these cells written at feature level 2 or later?"""
     return any(isinstance(cell.value, Lifetime) for cell in lifetime_cells(cells))
+
+
+def boundary_at(time: int) -> Lifetime:
+    """The value of a boundary. Its cell has the same HLC `time`."""
+    return Lifetime(time, time >> LOGICAL_BITS, False, True)
+
+
+def is_boundary(cell: Cell) -> bool:
+    value = cell.value
+    if cell.name != LATEST or not isinstance(value, Lifetime):
+        return False
+    return value.since == cell.time and 0 < value.expiry_ms <= cell.time >> LOGICAL_BITS and value.keeps_expired
 
 
 def holds_values(record: Record) -> bool:

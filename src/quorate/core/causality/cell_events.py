@@ -6,6 +6,7 @@ that differs between always-writable buckets, `conflicts=none` buckets and featu
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,7 +26,7 @@ from quorate.core.causality.origins import SeenChanges, none_seen
 from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.generations import Generation, claimed, generation_of, has_generations
+from quorate.core.generations import Generation, boundary_at, claimed, generation_of, has_generations, is_boundary
 from quorate.core.kept_lifetimes import KeptLifetime, may_live_elsewhere
 from quorate.core.record_types import (
     BLIND,
@@ -46,9 +47,17 @@ from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, mark
 EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
 longer lifetime to arrive."""
+SUPERSEDED_KEPT_MS: Final = 10_000
+"""The same for a generation whose successor has expired too. It is the time limit of a write to another region."""
+BOUNDARIES_MAX: Final = 16
+BOUNDARY_GAP_MS: Final = 64
+"""A key has at most one boundary in each such interval, and generations go with their boundary. So a key that expires
+very often keeps only those of the last second."""
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is not kept."""
+
+_time: Final = attrgetter("time")
 
 
 class Rules:
@@ -116,6 +125,8 @@ class CellEvent:
         """The puts whose values the event hands to a client (`name_of_put`)."""
         self.cleared = False
         """Everything was removed."""
+        self.keeps_from = 0
+        """After `result`: the HLC time from which on expired values have stayed."""
         if not found.lives:
             self.begin_generation()
 
@@ -152,10 +163,13 @@ class CellEvent:
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
-        keeps_from = self._keeps_from()
+        self.keeps_from = keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
+        spared = [] if lives or expired else self.expired_strings()
         if string is not None:
             siblings = self._siblings_with(string)
+        elif spared:
+            siblings = self._naming_taken(spared) if self.names_taken() else spared
         elif not lives and not expired:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
@@ -163,9 +177,12 @@ class CellEvent:
             if self.names_taken() or (cells and self._clears_names()):
                 siblings = self._naming_taken(siblings)
         values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
+        boundaries = self._boundaries_after(keeps_from) if found.expired else []
+        if any(cell.dot == (self.actor, self.counter + 1) for cell in boundaries):
+            counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
         marks = self._marks(cells, values) if self.merges else []
-        if not values and (string is not None or not lives):
+        if not values and not spared and (string is not None or not lives):
             return Record(clock, siblings, tuple(marks))
         if not self._level_2:
             return Record(clock, siblings, (self.cell(LATEST, None), *self._level_1_lifetime(cells), *cells))
@@ -174,7 +191,18 @@ class CellEvent:
         else:
             lifetime = Lifetime(self.time, self.now_ms, False, True)
         own_lifetime = self._own_lifetime(lives, keeps_from) if values else []
-        return Record(clock, siblings, (self.cell(LATEST, lifetime), *marks, *own_lifetime) + values)  # noqa: RUF005
+        latest = [self.cell(LATEST, lifetime)]
+        if boundaries and expired:
+            latest = sorted(latest + boundaries, key=place_of)
+        return Record(clock, siblings, (*latest, *marks, *own_lifetime) + values)  # noqa: RUF005
+
+    def expired_strings(self) -> list[Sibling]:
+        """Those that stay although the event removes all that lives: they may have been prolonged elsewhere."""
+        if self.cleared or not self.merges:
+            return []
+        after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
+        strings = [one for one in self._record.siblings if one.kind != TOMBSTONE and one.time < self.found.since]
+        return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
         """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
@@ -221,9 +249,40 @@ class CellEvent:
         if self.cleared or not self.merges:
             return self.time
         if not found.lives:
-            return 0 if self._rules.apart_since_ms else found.previous
+            return 0 if self._rules.apart_since_ms else self._last_old_boundary()
         is_young = self.now_ms < (found.since >> LOGICAL_BITS) + EXPIRED_KEPT_MS
         return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
+
+    def _last_old_boundary(self) -> int:
+        """The HLC time before which generations have had their time to be prolonged; 0: none has."""
+        previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
+        if previous < old_before:
+            return previous
+        times = [cell.time for cell in self._boundaries(previous)]
+        return max([0, *times[:-BOUNDARIES_MAX], *[time for time in times if time < old_before]])
+
+    def _boundaries(self, before: int) -> list[Cell]:
+        """The record's boundaries before an HLC time, the oldest first."""
+        found: list[Cell] = []
+        cells = [cell for cell in lifetime_cells(self._record.cells) if cell.time < before and is_boundary(cell)]
+        for cell in sorted(cells, key=_time):
+            if not found or _interval_of(found[-1].time) < _interval_of(cell.time):
+                found.append(cell)
+        return found
+
+    def _boundaries_after(self, keeps_from: int) -> list[Cell]:
+        """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
+        if self.cleared or not self.merges:
+            return []
+        found, previous = self.found, self.found.previous
+        kept = [cell for cell in self._boundaries(found.since if found.lives else previous) if cell.time > keeps_from]
+        if found.lives or self._rules.apart_since_ms or keeps_from >= previous:
+            return kept
+        is_due = not kept or _interval_of(kept[-1].time) < _interval_of(previous)
+        if is_due and any(cell.time < previous for cell in found.expired):
+            # The event's own cell `LATEST` has its first number.
+            kept.append(Cell(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
+        return kept
 
     def _expired(self, keeps_from: int) -> Cells:
         if not self.found.expired:
@@ -312,6 +371,10 @@ class CellEvent:
             new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
         dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
         return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, in_touch_ms)
+
+
+def _interval_of(time: int) -> int:
+    return (time >> LOGICAL_BITS) // BOUNDARY_GAP_MS
 
 
 def _expiry_in(cell: Cell) -> int:

@@ -473,7 +473,7 @@ class CellWrite:
             self._clear()
         elif not self._siblings and not sums:
             return
-        elif not event.found.expired:
+        elif not event.found.expired and not event.expired_strings():
             self._clear()
         else:
             event.seen_marks += marks_for(sums)
@@ -503,8 +503,8 @@ class CellWrite:
         self._shown = None
         self.changed = True
         is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
-        if is_empty and not (event.merges and event.found.expired):  # As in `_clear_taken`.
-            self._clear()
+        if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
+            self._clear()  # As in `_clear_taken`.
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
