@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 from multidict import CIMultiDict
 from xxhash import xxh3_64_hexdigest
 
@@ -26,7 +27,7 @@ from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
 from quorate.core.causality.context import encode_context
 from quorate.core.limits import HTTP_PIECE_BYTES
-from quorate.core.record import Sibling
+from quorate.core.record import Context, Sibling
 from quorate.core.store import GetResult
 from quorate.data.typed_values import siblings_of
 
@@ -48,7 +49,7 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     if not siblings:
         raise _absent(token, bool(result.context.clock))
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    tag = token if call.has_conditions and len(siblings) == 1 else _tag(token, siblings, multipart)
+    tag = token if call.has_conditions and len(siblings) == 1 else _tag(result.context, siblings, multipart)
     headers = CIMultiDict(SAFE_HEADERS)
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
@@ -168,7 +169,9 @@ def _absent(token: str, known: bool) -> Problem:
     return Problem("not-found", detail, {"Quorate-Context": token}, context=token)
 
 
-def _tag(token: str, siblings: list[Sibling], multipart: bool) -> str:
+def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
+    """It leaves out `Context.shown`, so nodes of all versions give a value the same tag."""
+    token = encode_context(replace(context, shown=None))
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
 

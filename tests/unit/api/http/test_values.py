@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from quorate.api.arguments import operation_id
 from quorate.api.http.listener import FAILURES_LOGGED_MAX
 from quorate.api.http.parameters import unescape
-from quorate.api.http.siblings import boundary_of, multipart_body
+from quorate.api.http.siblings import _tag, boundary_of, multipart_body
 from quorate.core import limits
-from quorate.core.record import Sibling
+from quorate.core.record import Context, Sibling
 from quorate.core.store import Failure
 from tests.unit.http_session import KEY, VALUE_BYTES_MAX, Session, run
 
@@ -319,6 +319,11 @@ def test_a_reader_who_has_it_already_gets_304() -> None:
         assert len({tag, siblings.headers["ETag"], multipart.headers["ETag"]}) == 3
 
     run(story)
+
+
+def test_a_value_keeps_the_tag_that_version_0_6_gave_it() -> None:
+    context = Context({1: 1, 2: 1}, 10, shown=(2,))
+    assert _tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
 
 def test_a_tag_changes_when_a_sibling_expires() -> None:
