@@ -126,6 +126,8 @@ class Takers:
     async def _settled(self, doubt: Doubt, request: PutRequest, notice: Notice) -> PutResult | Failure:
         self._coordinator.ports.count("takes_in_doubt")
         result = await doubt.settle()
+        if isinstance(result, Failure) and result.kind == "unknown":
+            return _with_data(result, request, notice)  # A client that has only closed its side still reads this.
         if result is not None:
             return result
         log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", request.key[:128])

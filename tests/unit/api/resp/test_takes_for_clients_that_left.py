@@ -67,6 +67,17 @@ def test_a_getdel_in_doubt_is_not_completed_for_a_client_that_has_left() -> None
     assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"5"
 
 
+def test_a_client_that_has_only_closed_its_side_gets_the_value_of_a_getdel_in_doubt() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    time_out(client)
+    cluster.heal()
+    until_ended(cluster, client)
+    (reply,) = client.replies()
+    assert str(reply).startswith("UNKNOWN") and str(reply).endswith("; taken=job")
+
+
 def test_a_getdel_that_has_waited_for_its_register_takes_nothing() -> None:
     cluster = Cluster("conflicts=none")
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
