@@ -18,10 +18,11 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from quorate.core.cells import EXPIRY, LIST, SET, SORTED_SET, score_of
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.cells import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
 from quorate.core.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.record_types import Cell, Context
+from quorate.core.record_types import Cell, Cells, Context
 from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.data import slices
 from quorate.data.keys import Key
@@ -64,7 +65,7 @@ class Elements(NamedTuple):
         cells.check_type(found, self.kind)
         expiry_ms = BUCKET if found.found else self.expiry_ms
         if self.kind != LIST:
-            await self._add(session, expiry_ms)
+            await self._add(session, found, expiry_ms)
             return
         for at in reversed(range(len(self.values))):
             await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
@@ -73,16 +74,35 @@ class Elements(NamedTuple):
         if expiry_ms != BUCKET:
             await expiry.change(session, key, expiry_ms)
 
-    async def _add(self, session: Session, expiry_ms: int) -> None:
+    async def _add(self, session: Session, found: GetResult, expiry_ms: int) -> None:
+        is_register = session.is_register(self.key)
+        entries = await self._not_added_again(session) if self.entries and not is_register else self.entries
+        if not (entries or self.values):
+            return
         members = chain(
             (Change(ASSIGN, SET + one, None) for one in self.values),
-            (Change(ASSIGN, SORTED_SET + one, score_of(score), IF_ABSENT) for score, one in self.entries),
+            (Change(ASSIGN, SORTED_SET + one, score_of(score), IF_ABSENT) for score, one in entries),
             [] if expiry_ms == BUCKET else [Change(ASSIGN, EXPIRY, expiry_ms)],
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
-        if not session.is_register(self.key):
-            request = replace(request, context=Context({}, self.time), is_local=True)
+        if not is_register:
+            # With an earlier time, the versions could prolong a generation that has expired (`core.generations`).
+            time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
+            request = replace(request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_local=True)
         await session.put(request)
+
+    async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
+        """A node that may not store the key cannot apply `IF_ABSENT`. A stale read still shows the popped members."""
+
+        def keep(part: list[tuple[tuple[float, bytes], Cells]]) -> list[tuple[float, bytes]]:
+            return [
+                entry
+                for entry, found in part
+                if all(cell.time <= self.time for cell in found) or value_of(found) == entry[0]
+            ]
+
+        members = await cells.named(session, self.key, SORTED_SET, [member for _, member in self.entries])
+        return await slices.mapped(session, list(zip(self.entries, members, strict=True)), keep)
 
 
 class Moved(NamedTuple):

@@ -398,7 +398,9 @@ class TombstoneCollector:
                 if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
                     places.append(place)
         hints = self._storage.hints
-        return [place for place in places if not hints.holds(entries[place][0])] if hints.by_home else places
+        if not (hints.by_home or hints.in_memory):
+            return places
+        return [place for place in places if not hints.holds(entries[place][0])]
 
     def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
         """Collect from those that this node holds as they are said to be: their places. Raises `StorageError`."""

@@ -6,6 +6,7 @@ Counted incrementally and recounted at start, so that the bound on bytes holds o
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -66,6 +67,8 @@ class HintStore:
         self.bytes_max = bytes_max
         self._count = count
         self.by_home: dict[int, HomeCount] = {}
+        self.in_memory: Counter[bytes] = Counter()
+        """The keys of records that this node keeps sending, and may not store (`node.serving.put_backs`)."""
         self.size_bytes = 0
         for stored_key, stored in engine.scan(Space.HINTS, b"", _END):
             self._add(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
@@ -143,6 +146,8 @@ class HintStore:
 
     def holds(self, key: bytes) -> bool:
         """Does this node keep anything of `key`, for any home? Raises `StorageError`."""
+        if key in self.in_memory:
+            return True
         return any(self._commits.get_hint(hint_key(home, key)) is not None for home in self.by_home)
 
     def held(self, homes: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:

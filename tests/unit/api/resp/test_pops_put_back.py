@@ -9,7 +9,9 @@ import pytest
 from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.messages import FarWrite, ForwardReply, TurnEnd, WriteReply
 from quorate.core.ports import Space
+from quorate.node.options import NodeOptions
 from tests.regressions.test_pop_loses_its_element import faults_of
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.node.serving.test_takes import EU, US, Regions, on_key
 from tests.unit.node.serving.test_turns import hold_back, send
@@ -103,7 +105,12 @@ def test_a_node_that_may_not_store_the_key_repeats_the_same_versions(add, member
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize(
     ("meanwhile", "read", "wanted"),
-    [("ZADD @ 7 job", "ZSCORE @ job", b"7"), ("SET @ text", "GET @", b"text"), ("ZADD @ 7 new", "TTL @", -1)],
+    [
+        ("ZADD @ 7 job", "ZSCORE @ job", b"7"),
+        ("ZINCRBY @ 5 job", "ZSCORE @ job", b"5"),
+        ("SET @ text", "GET @", b"text"),
+        ("ZADD @ 7 new", "TTL @", -1),
+    ],
 )
 def test_a_write_between_the_pop_and_its_undoing_stays(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
     cluster = Cluster("strict=true")
@@ -114,3 +121,52 @@ def test_a_write_between_the_pop_and_its_undoing_stays(origin: str, meanwhile: s
     cluster.call(cluster.first, on_key(meanwhile))
     let_go()
     assert size_after(cluster, client, read) == wanted
+
+
+@pytest.mark.parametrize("origin", ["second", "fallback"])
+@pytest.mark.parametrize("lifetime", ["PING", "EXPIRE @ 5000"])
+@pytest.mark.parametrize(("then", "wanted"), [("PING", [b"job"]), ("ZADD @ 3 new", [b"job", b"new"])])
+def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, then, wanted) -> None:
+    cluster = Cluster("strict=true")
+    node = getattr(cluster, origin)
+    cluster.call(node, on_key(f"ZADD @ 1 job 2 expired; {lifetime}; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.first, ForwardReply)
+    client = leave_during(cluster, node, "ZPOPMIN @")
+    cluster.call(cluster.first, on_key(f"PEXPIRE @ 5; wait 20; {then}"))
+    let_go()
+    assert size_after(cluster, client, "ZRANGE @ 0 -1") == wanted
+
+
+@pytest.mark.parametrize("origin", ["second", "fallback"])
+@pytest.mark.parametrize("meanwhile", ["PING", "ZADD @ 3 new"])
+def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwhile: str) -> None:
+    cluster = Cluster("strict=true ttl=10")
+    node = getattr(cluster, origin)
+    cluster.call(node, on_key("ZADD @ 1 job 2 expired; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.first, ForwardReply)
+    client = leave_during(cluster, node, "ZPOPMIN @")
+    cluster.world.run(20)
+    let_go()
+    for other in set(cluster.nodes) - {node}:
+        cluster.cut(node, other)
+    assert cluster.call(cluster.first, on_key("ZADD @ 2 expired; wait 11000; ZCARD @")) == 0
+    cluster.call(cluster.first, on_key(meanwhile))
+    cluster.heal()
+    assert size_after(cluster, client, "ZRANGE @ 0 -1") == [b"job", *[b"new"] * (meanwhile != "PING")]
+
+
+def test_a_tombstone_stays_while_a_node_repeats_the_versions_that_it_has_replaced() -> None:
+    cluster = Cluster.__new__(Cluster)
+    options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
+    MembershipCluster.__init__(cluster, 4, options=options)
+    (first, _, _), (node,) = cluster.preference_list(b"{k}")
+    cluster.call(first, on_key("wait 3000; KV.BUCKET b strict=true; wait 1000; SADD @ job; wait 10; PING"))
+    client = leave_during(cluster, node, "SPOP @")
+    transmit = cluster.transmit
+    cluster.transmit = lambda *sent: None if sent[1] == node and isinstance(sent[2], WriteReply) else transmit(*sent)
+    assert cluster.call(first, on_key("wait 500; SPOP @")) == b"job"
+    assert cluster.call(first, on_key("wait 20000; SCARD @")) == 0
+    cluster.transmit = transmit
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
+    cluster.run_until(lambda: not cluster.held(first), "the tombstone is collected")
+    assert cluster.call(first, on_key("SCARD @")) == 0
