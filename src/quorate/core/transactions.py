@@ -171,6 +171,10 @@ class Transactions(Protocol):
         """The arguments for a put that takes nothing once its client has left, if it is a pop or GETDEL."""
         ...
 
+    def bucket_generation(self, bucket: bytes) -> int:
+        """It changes when the bucket is deleted or replaced."""
+        ...
+
     def receipts_last_ms(self) -> int:
         """After this time, a receipt may have been collected with the tombstone that holds it."""
         ...

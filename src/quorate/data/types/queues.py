@@ -51,6 +51,8 @@ class Elements(NamedTuple):
     """The scores and members of a sorted set, from the end inwards."""
     time: int = 0
     """The HLC time of the set or sorted set that the pop has read."""
+    bucket_generation: int | None = None
+    """If the bucket is deleted or replaced, they go with it. None: they return anyway."""
 
     async def put_back(self, session: Session) -> Failure | None:
         """Undo `take`."""
@@ -62,6 +64,8 @@ class Elements(NamedTuple):
         if 0 < self.expiry_ms <= session.now_ms():
             return
         found = await _look(session, key)
+        if self.bucket_generation not in (None, _bucket_generation(session, key)):
+            return
         cells.check_type(found, self.kind)
         expiry_ms = BUCKET if found.found else self.expiry_ms
         if self.kind != LIST:
@@ -151,7 +155,8 @@ async def take(
             await cells.change(inside, key, [Change(REMOVE, cell.name) for cell in found])
         return _of_list(key, last, found, expiry_ms) if found else None
 
-    return await atomically_if_possible(session, [key], body)
+    taken = await atomically_if_possible(session, [key], body)
+    return None if taken is None else taken._replace(bucket_generation=_bucket_generation(session, key))
 
 
 async def move(session: Session, source: Key, target: Key, from_last: bool, to_last: bool) -> Moved | None:
@@ -173,6 +178,11 @@ def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Elements
 
 def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
     return Elements(key, LIST, last, expiry_ms, [cast(bytes, cell.value) for cell in found], found)
+
+
+def _bucket_generation(session: Session, key: Key) -> int:
+    transactions = session.database.store.transactions()
+    return 0 if transactions is None else transactions.bucket_generation(key[0])
 
 
 async def _look(session: Session, key: Key) -> GetResult:

@@ -119,6 +119,9 @@ class Committer:
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
         return self._coordinator.takers.attend(request, reply, has_left)
 
+    def bucket_generation(self, bucket: bytes) -> int:
+        return self._coordinator.view.bucket_generations.entry(bucket).live
+
     def receipts_last_ms(self) -> int:
         return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
 

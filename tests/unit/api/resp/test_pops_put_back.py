@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
 
 from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.messages import FarWrite, ForwardReply, TurnEnd, WriteReply
+from quorate.core.messages import FarWrite, ForwardGet, ForwardPut, ForwardReply, TurnEnd, WriteReply
 from quorate.core.ports import Space
+from quorate.core.store import PutResult
 from quorate.node.options import NodeOptions
 from tests.regressions.test_pop_loses_its_element import faults_of
 from tests.unit.membership_cluster import MembershipCluster
@@ -153,6 +155,42 @@ def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwh
     cluster.call(cluster.first, on_key(meanwhile))
     cluster.heal()
     assert size_after(cluster, client, "ZRANGE @ 0 -1") == [b"job", *[b"new"] * (meanwhile != "PING")]
+
+
+@pytest.mark.parametrize(
+    ("properties", "add", "take"),
+    [
+        ("strict=true", "SADD @ job", "SPOP @"),
+        ("conflicts=siblings", "ZADD @ 1 job", "ZPOPMIN @"),
+        ("conflicts=none", "SADD @ job", "SPOP @"),
+        ("conflicts=none", "RPUSH @ job", "LPOP @"),
+    ],
+)
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add, take, is_deleted) -> None:
+    cluster = Cluster(properties)
+    node, transmit = cluster.fallback, cluster.transmit
+    delete = partial(MembershipCluster.call, cluster, partial(cluster.nodes[cluster.first].delete_buckets, [b"b"]))
+    delete()
+    cluster.call(node, on_key(f"wait 1000; KV.BUCKET b {properties}; wait 1000; {add}; wait 10; PING"))
+    client = send(cluster, node, on_key(take))
+    cluster.sent.clear()
+    cluster.run_until(
+        lambda: any(type(sent[2]) is ForwardPut for sent in cluster.sent), "the write leaves", step_ms=0.25
+    )
+    cluster.run_until(
+        lambda: any(type(getattr(sent[2], "result", 0)) is PutResult for sent in cluster.sent),
+        "it is done",
+        step_ms=0.25,
+    )
+    client.connection.connection_lost(None)
+    cluster.transmit = lambda *sent: None if isinstance(sent[2], ForwardGet) else transmit(*sent)
+    if is_deleted:
+        delete()
+    cluster.world.run(1_000)
+    assert client.server.pops_in_flight
+    cluster.transmit = transmit
+    assert size_after(cluster, client, "EXISTS @") == (not is_deleted)
 
 
 def test_a_tombstone_stays_while_a_node_repeats_the_versions_that_it_has_replaced() -> None:
