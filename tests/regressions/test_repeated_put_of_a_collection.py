@@ -129,3 +129,38 @@ def test_a_resumed_import_keeps_later_writes(tmp_path: Path, monkeypatch: pytest
     assert [cluster.call(1, f"HGET b:{key} f") for key in keys] == [b"6", None, b"1", b"1"]
     assert cluster.call(1, "HLEN b:large") == 5
     assert (progress.imported, progress.rejected) == (5, 2)
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize(
+    ("later", "wanted", "rejected"), [("HINCRBY b:large c 5", b"6", 0), ("HDEL b:large c", None, 1)]
+)
+def test_a_resumed_import_keeps_later_writes_of_a_part(
+    tmp_path, monkeypatch, conflicts, later, wanted, rejected
+) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    with pytest.raises(Killed):
+        run_import(tmp_path, Calls(cluster, last=6))
+    cluster.call(1, later)
+    assert run_import(tmp_path, Calls(cluster)).rejected == rejected
+    assert [cluster.call(1, f"HGET b:large {field}") for field in "cde"] == [wanted, b"1", b"1"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "part", "size", "removal"),
+    [
+        ("set", '["x","y","z"]', "SCARD b:k", "SREM b:k x"),
+        ("sorted-set", '{"x":1,"y":2,"z":3}', "ZCARD b:k", "ZREM b:k x"),
+        ("list", '["x","y","z"]', "LLEN b:k", "RPOP b:k"),
+        ("stream", '{"entries":[["2-0",["f","x"]],["3-0",["f","y"]],["4-0",["f","z"]]]}', "XLEN b:k", "XDEL b:k 2-0"),
+    ],
+)
+def test_the_retry_of_a_part_is_applied_once(kind: str, part: str, size: str, removal: str) -> None:
+    cluster = Cluster("conflicts=none")
+    retry = f"KV.PUTPART b:k 2 application/vnd.quorate.{kind}+json {part} RETRY"
+    cluster.attempt(kind)
+    before = cluster.call(1, size)
+    assert cluster.call(1, retry) == b"OK" and cluster.call(1, size) == before + 3
+    assert cluster.call(1, f"{removal}; {retry}") == b"OK" and cluster.call(1, size) == before + 2
+    assert FORGOTTEN in str(cluster.call(1, f"DEL b:k; {retry}")) and not cluster.call(1, "EXISTS b:k")

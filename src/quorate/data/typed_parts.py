@@ -14,15 +14,17 @@ from quorate.core.cells import LIST, STREAM
 from quorate.core.changes import CLEAR, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import MIB
+from quorate.core.operations import FORGOTTEN
 from quorate.core.pages import layout
 from quorate.core.pages.members import Members
 from quorate.core.record import Cell, Cells, Sibling
-from quorate.core.store import PutRequest
+from quorate.core.store import Failure, PutRequest
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.typed_values import as_typed_put, is_typed, siblings_of
+from quorate.data.types import cells as collections
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
 
@@ -78,16 +80,33 @@ def _stream_part(members: Members, cursor: bytes) -> tuple[Cells, bytes]:
     return entries + members.named(HEAD), cursor or after
 
 
-async def put(session: Session, request: PutRequest, members_before: int) -> None:
-    """Add the members of a later part. `members_before`: in all earlier parts. Repeating it changes nothing."""
+async def put(session: Session, request: PutRequest, members_before: int, is_retry: bool = False) -> None:
+    """Add the members of a later part. `members_before`: in all earlier parts.
+
+    A retry writes nothing if an earlier attempt was applied, because clients may have changed those members since.
+    """
     if not is_typed(request.content_type):
         raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
     is_register = session.is_register((request.bucket, request.key))
     whole = await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register))
     moved = (_moved(change, members_before) for change in whole.changes if change.action != CLEAR)
     changes = await slices.collected(session, moved)
-    if changes:
+    if changes and not (is_retry and await _was_added(session, whole, changes, members_before)):
         await session.put(replace(whole, changes=tuple(changes)))
+
+
+async def _was_added(session: Session, whole: PutRequest, changes: list[Change], members_before: int) -> bool:
+    """A part is one write, so the key has had all its members or none. Raises `Failed` if it does not show which."""
+    key, kind = (whole.bucket, whole.key), whole.changes[0].name
+    own = (one.name[1:] for one in changes if one.name[:1] == kind and one.name != HEAD)
+    members = await slices.collected(session, own)
+    present = sum(map(bool, await collections.named(session, key, kind, members, before_write=True)))
+    if 2 * present > len(members) or not members:
+        return True
+    size = await collections.look(session, key, kind, len, before_write=True)
+    if present or size < (1 if kind == STREAM else members_before):  # Each part of a stream counts its head.
+        raise Failed(Failure("unknown", FORGOTTEN))
+    return False
 
 
 def _moved(change: Change, places: int) -> Change:

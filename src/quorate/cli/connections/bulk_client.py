@@ -111,6 +111,7 @@ class BucketSink:
         self._calls = access.calls
         self._bucket = bucket
         self._exact_expiry = NewOption(b"PXAT")
+        self._retry = NewOption(b"RETRY")
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """See `importer.Sink`. Raises `CallerError`, `Unavailable`, `OutcomeUnknown`."""
@@ -123,8 +124,8 @@ class BucketSink:
         lifetime = _lifetime_option(value.expires_ms, exact)
         if value.members_before:
             words = [b"%d" % value.members_before, value.content_type.encode(), value.data, *lifetime]
-            command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
-            await self._calls.execute(self._directed(command), self._bucket, None)
+            put = partial(self._put_part, key, *words)
+            await (self._retry.send(put) if age_ms and not self._staged else put())  # No client writes a staged bucket.
             return ""
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
@@ -134,6 +135,11 @@ class BucketSink:
         command.repeated, command.age_ms = True, age_ms
         reply: bytes = await self._calls.execute(self._directed(_extended(command, *lifetime)), self._bucket, None)
         return reply.decode("ascii")
+
+    async def _put_part(self, key: bytes, *words: bytes) -> None:
+        command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
+        command.safety = Safety.ONCE  # The importer repeats it, as a retry.
+        await self._calls.execute(self._directed(command), self._bucket, None)
 
     async def has_ttl(self) -> bool:
         """See `importer.Sink`."""

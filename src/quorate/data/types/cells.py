@@ -109,12 +109,14 @@ async def count(session: Session, key: Key, kind: bytes) -> int:
     return await look(session, key, kind, len)
 
 
-async def named(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[Cells]:
+async def named(
+    session: Session, key: Key, kind: bytes, members: Sequence[bytes], before_write: bool = False
+) -> list[Cells]:
     """The cells of each of these members."""
     names = [kind + member for member in members]
     if len(names) <= _LOOKUPS_PER_TURN:
-        return await look(session, key, kind, lambda found: found.all_named(names))
-    found = await members_of(session, key, kind)
+        return await look(session, key, kind, lambda found: found.all_named(names), before_write)
+    found = await members_of(session, key, kind, before_write)
     return await _look_up(session, found, len(names), lambda begin, end: found.all_named(names[begin:end]))
 
 

@@ -40,7 +40,7 @@ def encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) ->
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
-    """KV.PUTPART key members-before content-type value [TTL seconds | PXAT unix-ms] [STAGED bucket-generation]"""
+    """KV.PUTPART key members-before content-type value [TTL seconds | PXAT unix-ms] [RETRY] [STAGED generation]"""
     before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
     kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
     bucket, key = call.key(arguments[1])
@@ -51,17 +51,18 @@ async def put_part(call: Call, arguments: list[bytes]) -> bytes:
     request = PutRequest(bucket, key, arguments[4], kind, ttl_ms=ttl_ms)
     if b"PXAT" in options:
         request = with_exact_expiry(request, options, call.now_ms())
-    await typed_parts.put(call, request, before)
+    await typed_parts.put(call, request, before, b"RETRY" in options)
     return replies.bulk(b"OK")
 
 
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
     **PXAT,
+    b"RETRY": flag,
     b"STAGED": integer_option("STAGED", 1, COUNT_MAX),
 }
 
 COMMANDS = [
     on_key("kv.getpart", get_part, 2, 4, "Read some members of a collection, for an export", READ, "kv"),
-    on_key("kv.putpart", put_part, 5, 9, "Add exported members to a collection", WRITE, "kv"),
+    on_key("kv.putpart", put_part, 5, 10, "Add exported members to a collection", WRITE, "kv"),
 ]
