@@ -17,6 +17,7 @@ from quorate.core.causality.dotted_version_vectors import (
     context_of,
     latest_of,
     own_expiry_ms,
+    unfinished_puts,
     update,
     with_bucket_lifetime,
     with_lifetime,
@@ -122,7 +123,7 @@ class CellEvent:
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
         self.taken: list[int] = []
-        """The puts whose values the event hands to a client (`name_of_put`)."""
+        """The puts whose values the event hands to a client, or edits (`name_of_put`)."""
         self.cleared = False
         """Everything was removed."""
         self.keeps_from = 0
@@ -148,6 +149,10 @@ class CellEvent:
     def remove_strings(self, dots: list[Dot]) -> None:
         self.removed_strings.update(dots)
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
+
+    def note_edit_of(self, strings: list[Sibling]) -> None:
+        """A second round of their puts must not bring them back over the edit."""
+        self.taken += unfinished_puts(strings, self.now_ms, self._rules.last_write_wins)
 
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)

@@ -183,9 +183,10 @@ class CellWrite:
 
     def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """They write a string. Only a patch can be refused, before it has changed anything."""
-        event, kept = self.event, self._lifetime_to_keep()
+        event, kept, edited = self.event, self._lifetime_to_keep(), [] if self._string() else self._siblings
         outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
+        event.note_edit_of(edited)
         outcomes.append(None)
         return outcomes
 

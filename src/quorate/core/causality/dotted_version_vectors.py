@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
-from quorate.core.causality.hybrid_logical_clock import TIME_MAX
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.core.causality.origins import (
     SeenChanges,
     may_get_earlier_change,
@@ -41,7 +41,7 @@ from quorate.core.causality.origins import (
 )
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
-from quorate.core.limits import CLOCK_SKEW_MAX_MS, CONTEXT_ENTRIES_MAX, ENDED_MAX
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, CONTEXT_ENTRIES_MAX, ENDED_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
     BY_BUCKET,
@@ -236,10 +236,47 @@ def name_of_put(sibling: Sibling) -> int:
     A command that takes the value ends this operation, and a second round of its put continues under it. Readers then
     treat that round as a late attempt (`representatives`), so the value does not return.
     """
-    if sibling.operation:
-        return sibling.operation
-    digest = xxh3_64_intdigest(f"{sibling.actor}:{end_of_block(sibling.counter)}".encode())
+    return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
+
+
+def name_of_dot(actor: Actor, counter: int) -> int:
+    digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
     return _NAME_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+
+
+def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
+    """The names of those values whose puts may still have a second round, for a write that builds on them.
+
+    They are all derived: operation ids would push retries out of `Sibling.ended`.
+    """
+    return [
+        name_of_dot(one.actor, one.counter)
+        for one in siblings
+        if one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND)
+        if not one.origin and _is_recent(one.time, now_ms)
+    ]
+
+
+def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
+    """`seen`, which also ends the unfinished puts whose values its client has read."""
+    if not _is_recent(seen.time, now_ms):
+        return seen
+    siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
+    # In other cases, a value that is gone here was replaced with a context, and that write has named it.
+    may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
+    names: list[int] = []
+    for actor in seen.clock if seen.shown is None else seen.shown:
+        counter = seen.clock.get(actor, 0)
+        held = [one for one in siblings if one.actor == actor and one.counter == counter]
+        if held:
+            names += unfinished_puts(held, now_ms, last_write_wins)
+        elif counter and (may_have_lost or known.get(actor, 0) < counter):
+            names.append(name_of_dot(actor, counter))
+    return replace(seen, ended=latest_of((*seen.ended, *names))) if names else seen
+
+
+def _is_recent(time: int, now_ms: int) -> bool:
+    return now_ms - (time >> LOGICAL_BITS) < REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 
 
 def is_derived(operation: int) -> bool:

@@ -26,12 +26,14 @@ from quorate.core.causality.dotted_version_vectors import (
     has_ended,
     join_contexts,
     latest_of,
+    name_of_dot,
     name_of_put,
     resolve_last_write_wins,
     sync,
     update,
     winner,
     with_all_attempts,
+    with_puts_read,
     without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
@@ -78,7 +80,7 @@ _NO_TOTALS: Final = (
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
-_TAKEN: Final = "another client has taken its value in the meantime"
+_TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
 class Redo:
@@ -164,10 +166,10 @@ class NewVersions:
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
-        if seen is not None and (has_cells or seen.marks):
-            self._refuse_inexact(record, seen)
-        if seen is not None and request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
-            return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins)
+        if seen is not None:
+            seen = self._checked(record, seen, last_write_wins)
+            if request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
+                return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins)
         kind, expiry_ms = TOMBSTONE, 0
         if not delete:
             now_ms, level = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0, self._view.level
@@ -206,6 +208,14 @@ class NewVersions:
             found, name, seen, lww, put.value, put.content_type, kind, expiry_ms, put.operation, put.repeated, cells
         )
         return _with_origin(made, kept.stamped_origin())
+
+    def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
+        """The context with which a put is made. Raises `CallerError`."""
+        if seen.marks or (record is not None and record.cells):
+            self._refuse_inexact(record, seen)
+        if self._view.level < NAMED_PUTS_LEVEL:
+            return seen
+        return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
 
     def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
         """Feature level 1 has no marks, so a refusal would not help there."""
@@ -302,15 +312,16 @@ class NewVersions:
         if record is None or not remembers(marker, record.clock, seen.clock):
             marker = 0
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
+        is_taken = False
         if self._view.level >= NAMED_PUTS_LEVEL and own.kind != TOMBSTONE:
-            own = replace(own, operation=name_of_put(own))
-        is_taken = own.operation in told.ended or has_ended(here, own.operation)
+            own, derived = replace(own, operation=name_of_put(own)), name_of_dot(own.actor, own.counter)
+            is_taken = derived in told.ended or has_ended(here, derived)
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
             cells = sent.cells
             marks = told.marks if writes_level_2(here, self._view.level) else ()
-            if event.time <= told.time or told.ended or marks:
+            if event.time <= told.time or not set(told.ended).issubset(event.ended) or marks:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
                 event, marker = self._gone_on(event, marker, after, here.clock)
