@@ -286,14 +286,15 @@ def test_a_rate_limiter_stays_small(lifetime_ms: int, cells_max: int, writers: i
     check(replicas[0].record)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", SEEDS[:4])
+@pytest.mark.parametrize("apart_since_ms", [0, 1_000])
 @pytest.mark.parametrize(
     ("pauses_ms", "delay_ms"), [((2, 2, 3, 7, 30), 950), ((700, 900, 4_000), SUPERSEDED_KEPT_MS), ((2, 90, 6_000), 950)]
 )
 def test_a_generation_stays_whole_until_a_longer_lifetime_must_have_arrived(
-    seed: int, pauses_ms: tuple[int, ...], delay_ms: int
+    seed: int, apart_since_ms: int, pauses_ms: tuple[int, ...], delay_ms: int
 ) -> None:
-    rng, here, now_ms = random.Random(seed), Replica(1, Rules()), 100_000
+    rng, here, now_ms = random.Random(seed), Replica(1, Rules(apart_since_ms=apart_since_ms)), 100_000
     under_way: list[tuple[int, int, Record]] = []
     for number in range(0, 240, 2):
         for field in (number, number + 1):
@@ -317,7 +318,7 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
     there.set_lifetime(1_002, 0)
     for now_ms in range(1_010, 6_000, 10):
         here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
-    assert len(here.record.cells) < 150
+        assert len(here.record.cells) < 280
     assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 

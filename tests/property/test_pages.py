@@ -286,14 +286,14 @@ def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, lo
             assert rehearsal.builds_on(current) and rehearsal.result == synced(pages, current, result)
 
 
-@pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 4), (0, 6)])
+@pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 9), (0, 6)])
 def test_pages_keep_the_same_expired_generations_as_cells(apart_since_ms: int, generations: int):
-    """A partition keeps the oldest once they have piled up. Otherwise those of the last ten seconds stay."""
+    """Those of the last ten seconds stay, and during a partition also the oldest."""
     pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
     rules = Rules(1_000, apart_since_ms=apart_since_ms)
-    for number in range(1, 12):
+    for number in range(1, 16):
         now_ms = number * 2_100
-        changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 12 + number), b"") for member in range(50))
+        changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 16 + number), b"") for member in range(50))
         model = CellWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
         model.apply(changes)
         paged, plain = written(pages, paged, changes, 1, now_ms, rules), model.result()

@@ -56,7 +56,7 @@ BOUNDARY_GAP_MS: Final = 64
 very often keeps only those of the last second."""
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
-"""Cells of older generations, above which a generation that only one side of a partition knows is not kept."""
+"""Cells of older generations, above which a generation that only one side of a partition knows is kept only briefly."""
 
 _time: Final = attrgetter("time")
 
@@ -128,6 +128,8 @@ class CellEvent:
         """Everything was removed."""
         self.keeps_from = 0
         """After `result`: the HLC time from which on expired values have stayed."""
+        self.gap = (0, 0)
+        """After `result`: the HLC times between which they have gone nevertheless."""
         if not found.lives:
             self.begin_generation()
 
@@ -275,13 +277,29 @@ class CellEvent:
                 found.append(cell)
         return found
 
+    def _has_piled_up(self) -> bool:
+        """Has a generation ended that an unreachable replica cannot know, beside too many older cells?"""
+        found = self.found
+        if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
+            return False
+        return len([cell for cell in found.expired if cell.time < found.previous]) > PILED_UP_MAX
+
+    def _gap(self) -> tuple[int, int]:
+        """The oldest generations stay for the unreachable replica, and the latest for the others."""
+        if not self._has_piled_up():
+            return 0, 0
+        apart_since, end = self._rules.apart_since_ms << LOGICAL_BITS, self._last_old_boundary()
+        begin = min([cell.time for cell in self._boundaries(end) if cell.time >= apart_since], default=0)
+        return (begin, end) if begin else (0, 0)
+
     def _boundaries_after(self, keeps_from: int) -> list[Cell]:
         """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
         if self.cleared or not self.merges:
             return []
-        found, previous = self.found, self.found.previous
-        kept = [cell for cell in self._boundaries(found.since if found.lives else previous) if cell.time > keeps_from]
-        if found.lives or self._rules.apart_since_ms or keeps_from >= previous:
+        found, previous, (begin, end) = self.found, self.found.previous, self.gap
+        held = self._boundaries(found.since if found.lives else previous)
+        kept = [cell for cell in held if cell.time > keeps_from and not begin < cell.time <= end]
+        if found.lives or keeps_from >= previous or (self._rules.apart_since_ms and not self._has_piled_up()):
             return kept
         is_due = not kept or _interval_of(kept[-1].time) < _interval_of(previous)
         if is_due and any(cell.time < previous for cell in found.expired):
@@ -292,12 +310,9 @@ class CellEvent:
     def _expired(self, keeps_from: int) -> Cells:
         if not self.found.expired:
             return ()
+        begin, end = self.gap = self._gap()
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
-        previous = self.found.previous
-        if not self.found.lives and 0 < self._rules.apart_since_ms <= previous >> LOGICAL_BITS:
-            older = [cell for cell in kept if cell.time < previous]
-            kept = older if len(older) > PILED_UP_MAX else kept
-        return tuple(kept)
+        return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:
         """The strings and tombstones that stay, with the lifetime that the key has now."""

@@ -240,8 +240,8 @@ class Excerpt:
             top, before = self._trees.get(kind), self._named.get(kind, {})
             if top is None or not kept:
                 top, before = None, {}
-            elif len(kept) < len(stand_ins):
-                selection = self._staying(built_on, write.event, kept[0] == stand_ins[0])
+            elif len(kept) < len(stand_ins) or write.event.gap[1]:
+                selection = self._staying(built_on, write.event)
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
                     pages.backlog.clear()  # The order of a selection is complete.
@@ -311,12 +311,10 @@ class Excerpt:
         is_named = mark.name in self._named.get(mark.name[:1], ())
         return mark.reset and is_named and mark_trees.has_ended(mark, after)
 
-    def _staying(self, built_on: Record, event: CellEvent, has_oldest: bool) -> Selection:
-        """The cells that stay if a write has dropped some generations: the later ones, unless they have piled up."""
+    def _staying(self, built_on: Record, event: CellEvent) -> Selection:
+        """The cells that stay if a write has dropped some generations."""
         found = generation_of(built_on, self._now_ms)
-        if has_oldest:
-            return Selection(before=found.previous)
-        return Selection(found.since if found.lives else event.keeps_from)
+        return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
 
 
 class RecordWrite:

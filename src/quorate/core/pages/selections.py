@@ -39,12 +39,16 @@ class Selection(NamedTuple):
     """If it is set: instead, the cells that this clock does not cover. With `sums_beside`: the sums that it covers."""
     grown: bool = False
     """With `seen`: only the sums whose run began within that clock. This tree has no order either."""
+    gap: tuple[int, int] = (0, 0)
+    """Without the cells from the first of these HLC times until before the second."""
 
     def may_be_below(self, row: Row) -> bool:
-        return row[4] >= self.since and row[3] < self.before
+        return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
 
     def of(self, cells: Cells) -> Cells:
-        return without_expired(tuple([cell for cell in cells if cell.time < self.before]), self.since)
+        begin, end = self.gap
+        kept = [cell for cell in cells if cell.time < self.before and not begin <= cell.time < end]
+        return without_expired(tuple(kept), self.since)
 
     def cells(self, row: Row | None, seen: VersionVector) -> Cells:
         """`seen`: the same as the field."""
