@@ -23,7 +23,9 @@ def _command(text: str) -> tuple[str, ...]:
     return name, key, *more
 
 
-def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False) -> bool:
+def allowed(
+    conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False, level: int = 3
+) -> bool:
     history: list[Operation] = []
     for line in lines:
         when, rest = line.split(": ", 1)
@@ -45,6 +47,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
             region="" if changing else "".join(region),
             overlaps=overlaps or round != "2",
             paged=paged,
+            edits_in_one_step=level >= 3,
             watched="@1" if history and history[-1].commands[0][0] == "WATCH" else "",
             follows=next(one for one in history if "@1" in one.commands[0]) if paged and "CTX" in sent else None,
         )
@@ -125,11 +128,11 @@ STORIES = {
         ["None"],
         ["'a'"],
     ),
-    "a put can return after an edit only until it is answered": (
+    "a put does not return after an edit": (
         "siblings",
-        ["1 1-5: SET a → 'OK'", "1 2-4: APPEND b → 2", "1 6-7: APPEND c → 2", "2 8-9: KV.GET"],
-        ["[('ac', '', 0)]"],
-        ["[('a', '', 0), ('ac', '', 0)]"],
+        ["1 1-5: SET a → 'OK'", "1 2-4: APPEND b → 2", "2 8-9: KV.GET"],
+        ["[('ab', '', 0)]"],
+        ["[('a', '', 0)]", "[('a', '', 0), ('ab', '', 0)]"],
     ),
     "an increment that an expired SET had not seen counts with the next": (
         "lww",
@@ -311,12 +314,11 @@ def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> 
         ("lww", "KV.DEL", "[('a', '', 0)]"),
     ],
 )
-def test_a_put_outlives_a_context_that_covers_it_only_until_it_is_answered(
-    conflicts: str, write: str, rows: str
-) -> None:
+def test_a_put_outlives_a_context_that_covers_it_only_below_level_3(conflicts: str, write: str, rows: str) -> None:
     rest = ["1 2-3: KV.GET @1 → [('a', '', 0)]", f"1 5-8: {write} CTX @1 → 'OK'", f"2 20-21: KV.GET → {rows}"]
-    assert allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
-    assert not allowed(conflicts, ["1 1-4: SET a → 'OK'", *rest])
+    assert not allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
+    assert allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest], level=2)
+    assert not allowed(conflicts, ["1 1-4: SET a → 'OK'", *rest], level=2)
     assert not allowed("none", ["1 1-6: SET a → 'OK'", *rest])
 
 
@@ -330,7 +332,7 @@ def test_a_put_comes_after_a_write_that_read_it_only_until_it_is_answered(confli
         raced = [f"2 3-{put_ended}: {put}", f"2 5-8: {write}"]
         return ["1 1-2: twin SET a → 'OK'", *raced, "3 20-21: KV.GET → [('a', '', 0)]"]
 
-    assert allowed(conflicts, undone(put_ended=6))
+    assert allowed(conflicts, undone(put_ended=6)) == ("APPEND" not in write)
     assert not allowed(conflicts, undone(put_ended=4))
     assert not allowed("none", undone(put_ended=6))
 
@@ -379,7 +381,8 @@ def test_a_put_that_returns_beside_a_write_with_a_context_counts_each_increment_
         *("1 6-10: KV.PUT b CTX @1 → 'OK'", "1 11-12: INCRBY 20 → ?"),
     ]
     last = "2 20-21: KV.GET → [('b', '', 0), ('{}', 'application/json', 0)]"
-    assert [number for number in (105, 120, 125, 220) if allowed("siblings", [*raced, last.format(number)])] == [120]
+    totals = [total for total in (105, 120, 125, 220) if allowed("siblings", [*raced, last.format(total)], level=2)]
+    assert totals == [120]
 
 
 @pytest.mark.parametrize("delete", ["DEL → 1", "PEXPIREAT 1 → 1"])

@@ -235,13 +235,15 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """Is it an edit of a string, a write with a context, or a DEL or change of the lifetime that found something? Below
-    feature level 3, commands that take the value count too."""
+    """Is it a DEL or a change of the lifetime that found something? Below feature level 3, edits of a string, writes
+    with a context and commands that take the value count too."""
     words = write.commands[0]
     has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     if words[0] in ("GETDEL", "GETSET", "RENAME"):
         return has_found and not write.edits_in_one_step
-    return write.keeps_lifetime or "CTX" in words or (has_found and words[0] in ("DEL", *_LIFETIME_COMMANDS))
+    if write.keeps_lifetime or "CTX" in words:
+        return not write.edits_in_one_step
+    return has_found and words[0] in ("DEL", *_LIFETIME_COMMANDS)
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
