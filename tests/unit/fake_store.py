@@ -19,6 +19,7 @@ from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.indexes.queries import IndexesDocument
 from quorate.core.keyspace import ALL_BUCKETS, canonical_name
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.core.merged_backups import Source
 from quorate.core.record import TOMBSTONE, VALUE, Context, Record
 from quorate.core.ring.ring import Member, Ring
@@ -28,6 +29,7 @@ from quorate.core.store import (
     Failure,
     GetRequest,
     GetResult,
+    HistoryBounds,
     KeysPage,
     KeysRequest,
     LifetimeRequest,
@@ -349,6 +351,9 @@ class FakeStore:
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:
         """Like a cluster with one region."""
+
+    def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
+        return HistoryBounds(GRACE_DEFAULT_MS, CLOCK_SKEW_MAX_MS, True)
 
     def transactions(self) -> None:
         """Like a node at feature level 1."""

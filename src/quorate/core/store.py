@@ -7,7 +7,7 @@ the loop's thread, possibly before the call returns. No future and no task per r
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -435,6 +435,17 @@ class MovedCopy(Protocol):
         ...
 
 
+class HistoryBounds(NamedTuple):
+    """What a read of a key can prove about the key's past."""
+
+    grace_ms: int
+    """An earlier delete may have left no trace."""
+    skew_ms: int
+    """The time of a write may be wrong by this much."""
+    reaches_all_regions: bool
+    """False: another region may have writes that cannot arrive here."""
+
+
 class KeyStore(Protocol):
     """Reads and writes keys. Every node answers for every key."""
 
@@ -456,6 +467,10 @@ class KeyStore(Protocol):
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
         """Call before a move writes its target. None: no other region needs the copy. Failure: one is out of reach."""
+        ...
+
+    def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
+        """`data.typed_puts` judges repeated writes by these."""
         ...
 
     def transactions(self) -> Transactions | None:

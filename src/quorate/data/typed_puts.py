@@ -14,7 +14,7 @@ is resumed within seconds looks the same.
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,7 +22,6 @@ from quorate.core.buckets import majority
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.changes import IF_UNCHANGED
 from quorate.core.errors import CallerError
-from quorate.core.key_history import KeyHistory
 from quorate.core.keyspace import bucket_name
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
@@ -81,7 +80,7 @@ async def _read(session: Session, request: PutRequest) -> GetResult:
 
 def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_register: bool) -> bool:
     """True if nothing has written the key since the first attempt. Raises `Failed` if only a later retry can tell."""
-    bounds = cast(KeyHistory, session.database.store).history_bounds(request.bucket, request.key)
+    bounds = session.database.store.history_bounds(request.bucket, request.key)
     if not is_register and not bounds.reaches_all_regions:
         raise Failed(Failure("unknown", _CUT_OFF))
     if request.age_ms >= bounds.grace_ms:

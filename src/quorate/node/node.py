@@ -18,7 +18,6 @@ from quorate import __version__
 from quorate.core import messages
 from quorate.core.buckets import BucketProperties
 from quorate.core.errors import CallerError, PeerError, StorageError
-from quorate.core.key_history import HistoryBounds
 from quorate.core.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.core.measures import Measures
 from quorate.core.membership.ring_consensus import RingValue
@@ -33,6 +32,7 @@ from quorate.core.store import (
     Admin,
     Failure,
     GetRequest,
+    HistoryBounds,
     KeysPage,
     KeysRequest,
     MembershipChange,

@@ -36,6 +36,7 @@ from quorate.core.store import (
     Failure,
     GetRequest,
     GetResult,
+    HistoryBounds,
     KeysPage,
     KeysRequest,
     KeyStore,
@@ -286,6 +287,9 @@ class Workspace:
 
     def begin_move(self, source: Key, target: Key) -> None:
         """A transaction writes both keys together."""
+
+    def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
+        return self._store.history_bounds(bucket, key)
 
     def transactions(self) -> None:
         """Transactions do not nest."""
