@@ -6,11 +6,15 @@ from typing import Any
 
 import pytest
 
+from quorate.api.resp.server import RespServer
+from quorate.core import rescoring
+from quorate.core.changes import IF_GREATER, RESCORE, Change, are_possible
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.pages.adoption import is_builder
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import in_place
+from tests.unit import resp_session
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key, race
 
@@ -86,9 +90,12 @@ def filled(creation: str, count: int) -> str:
     return creation + "".join(f"; {'ZADD' if score else 'SADD'} {key} {members}" for key in ("@", "@d") if count)
 
 
-@pytest.mark.parametrize(("conflicts", "more"), [("siblings", 0), ("lww", 0), ("siblings", 300)])
-def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
-    cluster, number, wrong = Cluster(f"conflicts={conflicts}"), 0, []
+@pytest.mark.parametrize(
+    ("conflicts", "more", "level"),
+    [("siblings", 0, 3), ("lww", 0, FEATURE_LEVEL_MAX), ("siblings", 300, FEATURE_LEVEL_MAX)],
+)
+def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int, level: int) -> None:
+    cluster, number, wrong = Cluster(f"conflicts={conflicts}", level=level), 0, []
     for creation, store, write, right in MERGING + ORDERED:
         for delay_ms in (4, 6) if more else range(1, 9):
             number += 1
@@ -227,3 +234,45 @@ def test_a_register_is_combined_with_an_always_writable_key(
         sent = (3, cluster.second, on_key(delay_ms, store)), (delay_ms, cluster.first, on_key(delay_ms, write))
         assert not any(isinstance(reply, Exception) for reply in race(cluster, *sent))
         assert cluster.call(cluster.first, on_key(delay_ms, read)) == right
+
+
+@pytest.mark.parametrize("level", [5, FEATURE_LEVEL_MAX])
+def test_a_weight_on_a_key_that_never_rests(level: int) -> None:
+    """Below level 6, the store gives up, and changes nothing."""
+    cluster, count = Cluster(level=level), 0
+    cluster.call(cluster.first, on_key(0, SCORES))
+    writer, storer = [
+        resp_session.Session(server=RespServer(cluster.nodes[node], cluster.ports[node], cluster.ports[node]))
+        for node in (cluster.first, cluster.second)
+    ]
+    storer.connection.data_received(resp_session.command(*on_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5").split()))
+    while not (replies := storer.replies()):
+        writer.connection.data_received(resp_session.command(*on_key(0, "ZINCRBY @ 1 m").split()))
+        count += 1
+        cluster.world.run(2)
+    cluster.world.run(1_000)
+    if level == 5:
+        assert str(replies[0]).startswith("OVERLOADED") and held(cluster, 1, 0) == f"k=20 m={10 + count}"
+    else:
+        orders = [f"k=10 m={(10 + before) / 2 + count - before:g}" for before in range(count)]
+        assert replies == [2] and held(cluster, 1, 0) in orders
+
+
+def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
+    good = rescoring.encode(0.5, max, 1.0)
+    assert are_possible((Change(RESCORE, b"zm", good),))
+    bad = [None, 1, good[1:], good[:8] + b"\x04" + good[9:], rescoring.encode(float("nan"))]
+    changes = [Change(RESCORE, b"zm", value) for value in bad]
+    changes += [Change(RESCORE, b"hm", good), Change(RESCORE, b"zm", good, IF_GREATER)]
+    assert not any(are_possible((change,)) for change in changes)
+
+
+@pytest.mark.parametrize("more", [0, 300])
+@pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
+def test_a_store_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
+    cluster = Cluster("ttl=300")
+    apart(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
+    cluster.world.run(20_000)
+    assert cluster.call(cluster.first, on_key(0, "ZSCORE @ k")) == (b"110" if store == HALVE else b"120")
+    assert 200 < cluster.call(cluster.first, on_key(0, "TTL @")) < 290
+    assert cluster.call(cluster.first, on_key(0, "ZADD @ 1 x; TTL @")) == 300

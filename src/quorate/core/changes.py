@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.core import rescoring
 from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
 from quorate.core.limits import CHANGES_MAX, CHANGES_PER_MS_MIN, CHANGES_PER_TURN_MAX, RECORD_BYTES_MAX
 from quorate.core.ranges import Amount, Body
@@ -57,6 +58,9 @@ GET_AND_EXPIRE: Final = 15
 """The same for a string or counter only, and answered by its value."""
 SWAPS_LEVEL: Final = 4
 """The feature level that these two need."""
+RESCORE: Final = 16
+"""Assign a score that is worked out from the present one (`core.rescoring`). Answered by `CHANGED` or `UNCHANGED`. From
+feature level 6."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -80,7 +84,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
     cell at the same time may both be told that they were."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=GET_AND_EXPIRE)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=RESCORE)]
     name: CellName
     value: CellValue = None
     conditions: Annotated[int, Meta(ge=0, le=127)] = 0
@@ -165,6 +169,8 @@ def _is_possible(change: Change) -> bool:
         return change.action == REMOVE and kind == SORTED_SET and isinstance(value, bytes) and len(value) == 16
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
+    if change.action == RESCORE:
+        return kind == SORTED_SET and change.conditions in (ALWAYS, IF_PRESENT) and rescoring.is_valid(value)
     if change.action >= ADOPT:
         return change.action in (SWAP_LIFETIME, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
     if change.action == REMOVE_SEEN:

@@ -30,6 +30,7 @@ from quorate.core.changes import (
     RELEASE,
     REMOVE,
     REMOVE_SEEN,
+    RESCORE,
     SWAP_LIFETIME,
     WITHDRAW,
     Change,
@@ -58,7 +59,7 @@ _ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEA
 _ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
 _ACTIONS.update({CLAIM_SOURCE: "claim source", CLAIM_TARGET: "claim target", RELEASE: "release"})
 _ACTIONS.update({PATCH: "patch", KEEP_LIFETIME: "keep lifetime"})
-_ACTIONS.update({SWAP_LIFETIME: "swap lifetime", GET_AND_EXPIRE: "get and expire"})
+_ACTIONS.update({SWAP_LIFETIME: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _UNTOLD = frozenset(
     {

@@ -113,6 +113,8 @@ class CellEvent:
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_lifetime = False
+        self.drops_lifetime = False
+        """The key has the bucket's `ttl` again. Coordinators do that from feature level 6."""
         self.kept: KeptLifetime = NOTHING_KEPT
         """What the string that the event writes takes over from the value that it replaces."""
         self.restarts_ttl = True
@@ -354,7 +356,7 @@ class CellEvent:
                 if not self.found.lives or cell.time < self.found.since:
                     if keeps_from <= cell.time < self.since and (ended is None or _expiry_in(ended) < _expiry_in(cell)):
                         ended = cell if 0 < _expiry_in(cell) <= self.since >> LOGICAL_BITS else ended
-                elif lives and not self.sets_lifetime and self.since == self.found.since:
+                elif lives and not (self.sets_lifetime or self.drops_lifetime) and self.since == self.found.since:
                     kept.append(cell)
         if ended is not None:
             kept.append(ended)

@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.core import cells as read
-from quorate.core import seen
+from quorate.core import rescoring, seen
 from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent, Rules
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import as_blind, name_of_put
@@ -38,6 +38,7 @@ from quorate.core.changes import (
     RELEASE,
     REMOVE,
     REMOVE_SEEN,
+    RESCORE,
     SWAP_LIFETIME,
     UNCHANGED,
     WITHDRAW,
@@ -168,7 +169,7 @@ class CellWrite:
         if changes[-1].action == KEEP_LIFETIME:
             return self._apply_keeping_lifetime(changes[:-1])
         before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared)
-        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.kept)
+        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept)
         self._growth, self._resets = (0, 0), []
         try:
             outcomes = [self._apply(change) for change in changes]
@@ -176,7 +177,7 @@ class CellWrite:
         except CallerError:
             self._shown = None
             self._written, self._cells, self._siblings, self.changed, event.cleared = before
-            event.since, event.expiry_ms, event.own, event.sets_lifetime, event.kept = lifetime
+            event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept = lifetime
             raise
         event.reset_names.update(self._resets)
         return outcomes
@@ -294,18 +295,34 @@ class CellWrite:
             return self._remove_seen(name, cells, seen.decode(change.value))
         if action == WITHDRAW:
             return self._withdraw(name, cells, change.value)
-        added = not cells or action != ASSIGN
+        return self._write(change, cells)
+
+    def _write(self, change: Change, cells: list[Cell]) -> Outcome:
+        """Apply a change that leaves a value among `cells`."""
+        name, action = change.name, change.action
+        added = not cells or action not in (ASSIGN, RESCORE)
         self._growth = (self._growth[0] + added, self._growth[1] + _size_of(name, change.value))
         if action == ADD:
             return self._add(name, cells, change.value)
         if action == RAISE:
             return self._raise(name, cells, change.value)
+        if action == RESCORE:
+            return self._rescore(name, cells, change.value)
         if action != ASSIGN:
             raise CallerError("a claim must be the only change of its request")
         self._reset(name, [self.event.cell(name, change.value)])
         if not cells:
             return ADDED
         return CHANGED if read.value_of(self._written[name]) != self._value(cells) else UNCHANGED
+
+    def _rescore(self, name: bytes, cells: list[Cell], how: CellValue) -> int:
+        before = self._value(cells)
+        assert isinstance(how, bytes) and (before is None or isinstance(before, float))
+        score = rescoring.applied(how, before)
+        if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
+            return UNCHANGED  # An assignment would undo a concurrent removal.
+        self._reset(name, [self.event.cell(name, read.score_of(score))])
+        return CHANGED
 
     def _remove(self, change: Change, cells: list[Cell]) -> Outcome:
         score = self._value(cells) if change.value == b"" else None
@@ -317,6 +334,7 @@ class CellWrite:
         event = self.event
         had_one = event.own or bool(event.expiry_ms)
         event.expiry_ms, event.own, event.sets_lifetime = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
+        event.drops_lifetime = expiry_ms < 0 and event.merges
         self.changed = True
         return CHANGED if had_one else ADDED
 

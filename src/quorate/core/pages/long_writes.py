@@ -17,7 +17,7 @@ from quorate.core.causality.dotted_version_vectors import resolve_last_write_win
 from quorate.core.causality.taken_spans import hands_out, spans_removed
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.cells import EXPIRY, SORTED_SET
-from quorate.core.changes import ADD, ASSIGN, CLEAR, REMOVE, REMOVE_SEEN, WITHDRAW, Change, Outcome
+from quorate.core.changes import ADD, ASSIGN, CLEAR, REMOVE, REMOVE_SEEN, RESCORE, WITHDRAW, Change, Outcome
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
@@ -29,7 +29,7 @@ from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.record_types import Record
 from quorate.core.sums import mark_cells
 
-_ACTIONS: Final = (ASSIGN, ADD, REMOVE, REMOVE_SEEN, WITHDRAW)
+_ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _MARKS_PER_CHUNK: Final = 2_048

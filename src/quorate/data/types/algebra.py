@@ -139,6 +139,9 @@ class InPlace(Generic[V]):
         """Change a member of the result that has this `value` in the other keys, and these cells in the target."""
         raise NotImplementedError
 
+    def keep(self, edit: in_place.Edit, member: bytes) -> None:
+        """Change a member of the result that only the target has."""
+
     async def edit(self, found: GetResult) -> in_place.Edit | None:
         if self.operator is Operator.DIFFERENCE and self.target in self.keys[1:]:
             return None
@@ -149,6 +152,8 @@ class InPlace(Generic[V]):
         def stays(own: Cells) -> bool:
             member = own[0].name[1:]
             if member not in others:
+                if operator is Operator.UNION:
+                    self.keep(edit, member)
                 return operator is not Operator.INTERSECTION
             if operator is not Operator.DIFFERENCE:
                 self.merge(edit, member, own, others.pop(member))

@@ -3,7 +3,8 @@
 Other clients write between the read and the write, so replacing the key would lose their changes. Instead, one write
 *edits* the target: it adds or merges the members of the other sources, and removes the versions that it has read of
 members that must go. Other members stay untouched. So the command merges with concurrent writes as SADD, ZINCRBY and
-SMOVE do, however busy the key is.
+SMOVE do, however busy the key is. From feature level 6, the coordinator also applies a weight to the scores that it
+finds (`core.rescoring`).
 
 If one write of members cannot express the result, the command replaces the key on condition that it is still as it was
 read, and otherwise begins again.
@@ -22,10 +23,21 @@ from typing import Final, Protocol
 
 from quorate.core import seen
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ASSIGN, CHANGED, DELETE, IF_ABSENT, IF_KEY_PRESENT, REMOVE, REMOVE_SEEN, Change
+from quorate.core.changes import (
+    ASSIGN,
+    CHANGED,
+    DELETE,
+    IF_ABSENT,
+    IF_KEY_PRESENT,
+    REMOVE,
+    REMOVE_SEEN,
+    RESCORE,
+    Change,
+)
 from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
 from quorate.core.pages.adoption import HAS_CHANGED, Adoption
 from quorate.core.record_types import Cells
+from quorate.core.rescoring import RESCORING_LEVEL
 from quorate.core.store import GetResult, PutRequest
 from quorate.data import built_trees, paged_reads
 from quorate.data.keys import Key
@@ -48,10 +60,12 @@ class Edit:
         self.changes: list[Change] = []
         self.is_possible = True
         """False if one write of members cannot do it."""
-        self.removes = False
+        self.takes_turn = False
+        """True if it removes members, or builds on their scores."""
         self._size_bytes = 2  # The names of the changes that `_write` adds.
 
     def add(self, change: Change) -> None:
+        self.takes_turn |= change.action in (REMOVE_SEEN, RESCORE)
         self._size_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
         if len(self.changes) >= CELLS_MAX or self._size_bytes > CELLS_BYTES_MAX:
             self.is_possible = False
@@ -76,7 +90,6 @@ class Edit:
                 if stays(member := tuple(group)):
                     self.size += 1
                 else:
-                    self.removes = True
                     self.add(Change(REMOVE_SEEN, name, seen.of_cells(member)))
 
 
@@ -136,20 +149,27 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
 
 
 def _can_end_lifetime(session: Session, key: Key, found: GetResult) -> bool:
-    """The result has no lifetime of its own. An edit can make a key permanent, but not give it the bucket's `ttl`."""
-    return found.own_expiry_ms == BUCKET or not session.store.bucket_properties(key[0]).ttl
+    """The result has no lifetime of its own. Below feature level 6, an edit can only make a key permanent."""
+    return is_level_6(session) or found.own_expiry_ms == BUCKET or not session.store.bucket_properties(key[0]).ttl
+
+
+def is_level_6(session: Session) -> bool:
+    transactions = session.store.transactions()
+    return transactions is not None and transactions.level() >= RESCORING_LEVEL
 
 
 async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
-    if edit.removes:
-        # This changes nothing. But coordinators treat a write that begins with it like an SREM, and one that begins
-        # with `REMOVE_SEEN` like the end of a move, which needs the first region.
+    if edit.takes_turn:
+        # This changes nothing. But a write that begins with it takes the key's turn, as SREM does. One that began with
+        # `REMOVE_SEEN` would count as the end of a move, which needs the first region.
         changes.insert(0, Change(REMOVE, changes[0].name[:1], None, IF_ABSENT))
+    has_own = found.own_expiry_ms != BUCKET
     # Even without changes, the write restarts the bucket's `ttl`, and has W replicas store what was read.
-    if expires or not changes:
-        changes.append(Change(ASSIGN, EXPIRY, BUCKET if found.own_expiry_ms == BUCKET else NEVER, IF_KEY_PRESENT))
+    if expires or has_own or not changes or session.store.bucket_properties(key[0]).ttl:
+        expiry_ms = NEVER if has_own and not is_level_6(session) else BUCKET
+        changes.append(Change(ASSIGN, EXPIRY, expiry_ms, IF_KEY_PRESENT))
     outcomes = await cells.change(session, key, changes)
     if expires and edit.size and outcomes[-1] != CHANGED:  # The key may have expired since the read.
         session.progress = "the result is stored, but its size is not known"

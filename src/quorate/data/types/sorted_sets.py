@@ -7,9 +7,10 @@ members that are added between its read and its write.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set
-from math import inf, isclose, isnan, nextafter
+from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
+from quorate.core import rescoring
 from quorate.core.cells import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
 from quorate.core.changes import (
     ADD,
@@ -22,6 +23,7 @@ from quorate.core.changes import (
     IF_PRESENT,
     IF_SCORE_WITHIN,
     REMOVE,
+    RESCORE,
     Change,
 )
 from quorate.core.errors import CallerError
@@ -29,6 +31,8 @@ from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
 from quorate.core.pages.layout import SCORE_BYTES
 from quorate.core.pages.members import Members, PagedMembers
 from quorate.core.record_types import Cells, CellValue
+from quorate.core.rescoring import Aggregate as Aggregate  # noqa: PLC0414
+from quorate.core.rescoring import total as total  # noqa: PLC0414
 from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
 from quorate.core.store import GetResult
 from quorate.data import paged_reads, slices
@@ -260,16 +264,6 @@ class _RangeInPlace(NamedTuple):
 # Combining several keys. A plain set counts as a sorted set whose scores are all 1.
 
 COMBINABLE: Final = SET + SORTED_SET
-Aggregate = Callable[[float, float], float]
-
-
-def total(one: float, other: float) -> float:
-    return _number(one + other)
-
-
-def _number(value: float) -> float:
-    """Infinities that cancel each other give 0, as in Redis."""
-    return 0.0 if isnan(value) else value
 
 
 class Combination(NamedTuple):
@@ -285,7 +279,7 @@ async def combined(session: Session, how: Combination, earlier: algebra.ReadEarl
     """In no particular order."""
 
     def weighted(place: int, part: Cells) -> dict[bytes, float]:
-        return {member: _number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
+        return {member: rescoring.number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
 
     result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
     return await slices.mapped(session, result, lambda part: [(score, member) for member, score in part])
@@ -303,12 +297,14 @@ async def store_combined(session: Session, target: Key, how: Combination) -> int
 
 
 class _InPlace(algebra.InPlace[float]):
-    """A sum is an increment of the target's score, and a minimum or maximum a conditional assignment."""
+    """A sum is an increment of the target's score, and a minimum or maximum a conditional assignment. If the target has
+    a weight, the coordinator works out its scores."""
 
     def __init__(self, session: Session, target: Key, how: Combination) -> None:
         super().__init__(session, target, how.keys, how.operator)
         self._how = how
         self._weights = [weight for key, weight in zip(how.keys, how.weights, strict=True) if key == target]
+        self._rescores = in_place.is_level_6(session)
 
     async def of_others(self, operator: algebra.Operator) -> list[tuple[bytes, float]]:
         keys, weights = [self.keys[at] for at in self.others], [self._how.weights[at] for at in self.others]
@@ -319,17 +315,23 @@ class _InPlace(algebra.InPlace[float]):
         return await slices.mapped(self.session, await combined(self.session, self._how, earlier), _members)
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
-        return await super().edit(found) if self._weights == [1.0] else None
+        is_possible = len(self._weights) == 1 and (self._rescores or self._weights == [1.0])
+        return await super().edit(found) if is_possible else None
+
+    def keep(self, edit: in_place.Edit, member: bytes) -> None:
+        if self._weights != [1.0]:
+            edit.add(Change(RESCORE, SORTED_SET + member, rescoring.encode(self._weights[0])))
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: float) -> None:
         conditions = IF_PRESENT if self.operator is algebra.Operator.INTERSECTION else ALWAYS
-        if self._how.aggregate is not total:
-            conditions |= IF_GREATER if self._how.aggregate is max else IF_LESS
-            edit.add(Change(ASSIGN, SORTED_SET + member, score_of(value), conditions))
-        elif own and not _can_add(own, value):
-            edit.is_possible = False
+        name, weight, aggregate = SORTED_SET + member, self._weights[0], self._how.aggregate
+        if weight != 1.0 or (aggregate is total and own and not _can_add(own, value)):
+            edit.is_possible &= self._rescores
+            edit.add(Change(RESCORE, name, rescoring.encode(weight, aggregate, value), conditions))
+        elif aggregate is not total:
+            edit.add(Change(ASSIGN, name, score_of(value), conditions | (IF_GREATER if aggregate is max else IF_LESS)))
         elif value or not conditions:
-            edit.add(Change(ADD, SORTED_SET + member, score_of(value), conditions))
+            edit.add(Change(ADD, name, score_of(value), conditions))
 
 
 def _can_add(own: Cells, amount: float) -> bool:

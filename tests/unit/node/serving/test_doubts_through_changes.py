@@ -146,7 +146,7 @@ def test_a_take_that_meets_the_raise_of_the_level_is_delivered_or_reported(delay
     end()
     replies = [cluster.call(cluster.second, on_key("GETDEL @")), reply_of(cluster, client)]
     replies.append(cluster.call(cluster.second, on_key("wait 1000; GET @")))
-    assert replies.count(b"job") == 1 and cluster.nodes[cluster.first].level() == 5
+    assert replies.count(b"job") == 1 and cluster.nodes[cluster.first].level() >= 5
 
 
 @pytest.mark.parametrize("is_told", [True, False])

@@ -1,0 +1,49 @@
+"""The value of a change `RESCORE`: a member's new score as a function of the one that the coordinator finds."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import isnan
+from struct import Struct
+from typing import Final
+
+RESCORING_LEVEL: Final = 6
+
+Aggregate = Callable[[float, float], float]
+
+
+def number(value: float) -> float:
+    """Infinities that cancel each other give 0, as in Redis."""
+    return 0.0 if isnan(value) else value
+
+
+def total(one: float, other: float) -> float:
+    return number(one + other)
+
+
+_AGGREGATES: Final[tuple[Aggregate | None, ...]] = (None, total, min, max)
+_VALUE: Final = Struct(">dBd")
+
+
+def encode(weight: float, aggregate: Aggregate | None = None, other: float = 0.0) -> bytes:
+    """Multiply the score by `weight`. With an `aggregate`, combine that with `other`, which a new member gets."""
+    return _VALUE.pack(weight, _AGGREGATES.index(aggregate), other)
+
+
+def is_valid(value: object) -> bool:
+    if not isinstance(value, bytes) or len(value) != _VALUE.size:
+        return False
+    weight, place, other = _VALUE.unpack(value)
+    return place < len(_AGGREGATES) and not isnan(weight) and not isnan(other)
+
+
+def applied(value: bytes, score: float | None) -> float | None:
+    """The score afterwards. None: the member is absent."""
+    weight: float
+    other: float
+    weight, place, other = _VALUE.unpack(value)
+    aggregate = _AGGREGATES[place]
+    if score is None:
+        return None if aggregate is None else other
+    score = number(weight * score)
+    return score if aggregate is None else aggregate(score, other)
