@@ -218,7 +218,7 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
             failure = await session.outcome(attempt)
         except WatchedKeyChanged:
             return unknown
-        if failure is None or failure.kind in ("caller", "wrong type"):
+        if failure is None or (failure.kind in ("caller", "wrong type") and not _is_read_only(session, keys)):
             return failure
         if failure.kind == "unknown" and not is_register:
             return failure
@@ -226,3 +226,8 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
             return failure
         unknown = failure if failure.kind == "unknown" else unknown
         await session.pause(_RETRY_MS)
+
+
+def _is_read_only(session: Session, keys: list[Key]) -> bool:
+    """Then the element waits, because the bucket may become writable again."""
+    return any(session.store.bucket_properties(bucket).read_only for bucket, _ in keys)

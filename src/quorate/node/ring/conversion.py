@@ -145,6 +145,8 @@ class Conversion:
     async def _spread_hints(self, rank: RingRank) -> None:
         """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
         hints = self._storage.hints
+        while any(map(self._is_converted, hints.in_memory)):
+            await self._next_turn(rank, RETRY_MS)
         for member in list(hints.by_home):
             after = b""
             while page := hints.page(member, after, COPIES_IN_FLIGHT_MAX):

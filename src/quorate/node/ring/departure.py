@@ -105,7 +105,7 @@ class Departure:
         given = not self.left() or (self._took_part and now_ms - self._progressed_ms >= STALLED_MS)
         if (
             now_ms - self._since_ms >= LINGER_MIN_MS
-            and not self._storage.hints.by_home
+            and not (self._storage.hints.by_home or self._storage.hints.in_memory)
             and given
             and not self._load.in_flight
         ):

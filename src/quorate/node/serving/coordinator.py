@@ -339,7 +339,7 @@ class Coordinator:
                 return
             refusal = refusal or self.write_holds.refusal(request.bucket)
         if bucket.read_only:
-            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request.step)
+            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request)
         w = max(w, bucket.w) if bucket.converting else w
         if refusal is None and len(request.value) > self.ports.options.value_bytes_max:
             limit = self.ports.options.value_bytes_max

@@ -24,10 +24,10 @@ from quorate.core.buckets import is_read_only
 from quorate.core.changes import IF_UNCHANGED
 from quorate.core.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
 from quorate.core.record import Context
-from quorate.core.record_types import Step
 from quorate.core.store import Failure, GetRequest, PutRequest
 from quorate.core.tables import BUCKET_PREFIX
-from quorate.core.transactions import COMMIT, GUARD, PREPARE, RESERVE, is_ordinary
+from quorate.core.transactions import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
+from quorate.core.turns import takes_data
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -39,8 +39,6 @@ RETIRED: Final = "the bucket has just been deleted or replaced"
 RING_DELAY_MS: Final = 50
 """How long a write waits for the ring by which another node has refused it."""
 CLOSED_WAIT_MS: Final = 2_000
-_NO_VERSION: Final = {1: 1}
-"""No key has it: member 0 does not exist."""
 
 
 def is_refusal(result: object) -> bool:
@@ -52,6 +50,16 @@ def _needs_live(request: GetRequest | PutRequest) -> bool:
     """False for the steps that finish a transaction."""
     step = request.step if isinstance(request, PutRequest) else None
     return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
+
+
+def _begins_a_write(put: PutRequest) -> bool:
+    """False for the steps that settle a take (`doubts`), and for an inquiry, whose condition never holds."""
+    if put.taker is not None and not takes_data(put.changes):
+        return False
+    if put.step is not None and not is_ordinary(put.step):
+        return put.step.action in (PREPARE, COMMIT)
+    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
+    return put.delivery is None or not is_never_met
 
 
 class LiveBuckets:
@@ -112,10 +120,9 @@ class LiveBuckets:
         table = self._view.bucket_generations
         return table.is_retired(stored) or table.is_closed(stored)
 
-    def read_only_refusal(self, stored: bytes, step: Step | None) -> Failure | None:
-        """A load may write to a read-only bucket, and a transaction may read it or finish in it."""
-        writes = step is None or is_ordinary(step) or step.action in (PREPARE, COMMIT)
-        if writes and self._view.bucket_generations.is_live(stored):
+    def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
+        """A load may write to a read-only bucket, a transaction may read it, and a write in doubt may finish in it."""
+        if (put is None or _begins_a_write(put)) and self._view.bucket_generations.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None
 
@@ -157,4 +164,4 @@ class LiveBuckets:
         own = key_hash(storage_key(0, request.bucket, request.key))
         if seen.key_hash == own or not is_same_key(seen.key_hash, own):
             return request
-        return replace(request, context=Context(_NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))
+        return replace(request, context=Context(NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))

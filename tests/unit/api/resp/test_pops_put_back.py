@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -10,7 +11,7 @@ import pytest
 from quorate.core.limits import PUT_BACK_MS_MAX
 from quorate.core.messages import FarWrite, ForwardGet, ForwardPut, ForwardReply, TurnEnd, WriteReply
 from quorate.core.ports import Space
-from quorate.core.store import PutResult
+from quorate.core.store import MembershipChange, PutResult
 from quorate.node.options import NodeOptions
 from tests.regressions.test_pop_loses_its_element import faults_of
 from tests.unit.membership_cluster import MembershipCluster
@@ -208,3 +209,56 @@ def test_a_tombstone_stays_while_a_node_repeats_the_versions_that_it_has_replace
     cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
     cluster.run_until(lambda: not cluster.held(first), "the tombstone is collected")
     assert cluster.call(first, on_key("SCARD @")) == 0
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_the_element_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    transmit = cluster.transmit
+
+    def has_no_reply(sender: int, target: int, message: Any) -> None:
+        if not (isinstance(message, ForwardReply) and isinstance(message.result, PutResult)):
+            transmit(sender, target, message)
+
+    cluster.transmit = has_no_reply
+    client = send(cluster, cluster.fallback, on_key("SPOP @"))
+    cluster.world.run(50)
+    client.connection.connection_lost(None)
+    cluster.call(cluster.first, "KV.BUCKET b read_only=true")
+    cluster.transmit = transmit
+    assert cluster.call(cluster.first, on_key("wait 5000; SCARD @")) == 0
+    cluster.call(cluster.first, "KV.BUCKET b read_only=false")
+    assert size_after(cluster, client, "SCARD @") == 1
+
+
+def held_in_memory() -> tuple[Cluster, Session, Callable[[], None]]:
+    """A put-back whose record reaches no replica until the last result is called."""
+    cluster, node = without_a_replica()
+    cluster.call(node, on_key("SADD @ job; wait 500; PING"))
+    client, transmit = leave_during(cluster, node, "SPOP @"), cluster.transmit
+    cluster.transmit = lambda *sent: None if isinstance(sent[2], FarWrite) else transmit(*sent)
+    cluster.world.run(1_000)
+    return cluster, client, lambda: setattr(cluster, "transmit", transmit)
+
+
+def test_a_change_of_conflicts_waits_for_the_element() -> None:
+    cluster, client, let_go = held_in_memory()
+    send(cluster, cluster.first, "KV.BUCKET b conflicts=none")
+    cluster.world.run(20_000)
+    let_go()
+    cluster.until_steady()
+    assert size_after(cluster, client, "SCARD @") == 1
+    assert cluster.nodes[cluster.first].view.bucket(b"b").serialised
+
+
+def test_a_node_that_leaves_the_cluster_first_puts_the_element_back() -> None:
+    cluster, client, let_go = held_in_memory()
+    change = MembershipChange("leave", f"n{cluster.fallback}")
+    node = cluster.nodes[cluster.second]
+    plan = cluster._call(partial(node.plan, change)).document
+    cluster._call(partial(node.commit, change, plan["id"]))
+    cluster.world.run(30_000)
+    assert not cluster.nodes[cluster.fallback].view.is_member
+    let_go()
+    assert size_after(cluster, client, "SCARD @") == 1
