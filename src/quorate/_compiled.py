@@ -61,7 +61,6 @@ CONSTANTS: Final = (
     "quorate/data/types/cells.py",
     "quorate/node/serving/live_buckets.py",
     "quorate/node/serving/rehearsals.py",
-    "quorate/node/serving/takers.py",
 )
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 
