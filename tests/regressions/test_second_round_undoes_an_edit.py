@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import random
+from itertools import permutations
+from typing import Any
+
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.messages import Message
+from quorate.core.record import Sibling
+from tests.unit.exchange_cluster import stored_key
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.resp_session import Session, command
 
@@ -15,14 +22,17 @@ WRITES = {
     "KV.PUT b:{k} new CTX @": [b"new"],
     "KV.DEL b:{k} CTX @": [],
 }
+TAKES = ["GETDEL b:{k}", "GETSET b:{k} new", "RENAME b:{k} b:{k}-moved"]
+SEEDS = 60
+PUTS = ["SET b:{k} v", "KV.PUT b:{k} v OP 7"]
 
 
 class SlowLinks(Cluster):
     """Messages on some links wait, and keep their order. Nothing fails."""
 
-    def __init__(self, conflicts: str) -> None:
+    def __init__(self, conflicts: str, level: int = FEATURE_LEVEL_MAX) -> None:
         self.waiting: dict[tuple[int, int], list[Message]] = {}
-        super().__init__(f"conflicts={conflicts}")
+        super().__init__(f"conflicts={conflicts}", level=level)
 
     def transmit(self, sender: int, target: int, message: Message) -> None:
         if (sender, target) in self.waiting:
@@ -60,12 +70,13 @@ def test_a_replica_that_gets_the_change_first_does_not_make_the_put_repeat(write
     assert [cluster.read(node)[1] for node in cluster.nodes] == [WRITES[write]] * 4
 
 
+@pytest.mark.parametrize("line", PUTS)
 @pytest.mark.parametrize("write", WRITES)
-def test_a_second_round_that_crosses_the_change_stays_hidden(write: str) -> None:
+def test_a_second_round_that_crosses_the_change_stays_hidden(write: str, line: str) -> None:
     cluster = SlowLinks("siblings")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.waiting = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
-    put = cluster.begin(setter, "SET b:{k} v")
+    put = cluster.begin(setter, line)
     assert cluster.call(other, "SET b:{k} u") == b"OK"
     cluster.deliver(setter, editor)
     cluster.deliver(setter, other)
@@ -75,7 +86,8 @@ def test_a_second_round_that_crosses_the_change_stays_hidden(write: str) -> None
     cluster.deliver(editor, setter)
     cluster.world.run(3_000)
     expected = [value.replace(b"v", b"u") for value in WRITES[write]]
-    assert put.replies() == [b"OK"] and [cluster.read(node)[1] for node in cluster.nodes] == [expected] * 4
+    assert not isinstance(put.replies()[0], Exception)
+    assert [cluster.read(node)[1] for node in cluster.nodes] == [expected] * 4
 
 
 def test_a_put_with_an_operation_id_does_not_repeat_either() -> None:
@@ -88,3 +100,101 @@ def test_a_put_with_an_operation_id_does_not_repeat_either() -> None:
     cluster.deliver(editor, setter)
     cluster.world.run(3_000)
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.read(setter)[1] == [b"v+"]
+
+
+def cross_an_append(cluster: SlowLinks) -> int:
+    """The second round of a put with the id 7 crosses an APPEND. Returns the put's coordinator."""
+    (editor, other, setter), _ = cluster.preference_list(b"{k}")
+    cluster.waiting = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
+    cluster.begin(setter, "KV.PUT b:{k} v OP 7")
+    cluster.call(other, "SET b:{k} u")
+    cluster.deliver(setter, editor)
+    cluster.deliver(setter, other)
+    assert cluster.call(editor, "APPEND b:{k} +") == 2
+    cluster.deliver(other, setter)
+    cluster.deliver(editor, setter)
+    cluster.world.run(3_000)
+    return setter
+
+
+def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
+    record = cluster.nodes[node].storage.records.previous(stored_key(cluster, b"{k}"))[0]
+    assert record is not None
+    return record.siblings
+
+
+def test_a_hidden_second_round_counts_as_replaced_for_a_repeat() -> None:
+    cluster = SlowLinks("siblings")
+    setter = cross_an_append(cluster)
+    cluster.call(setter, "KV.PUT b:{k} v OP 7")
+    assert cluster.read(setter)[1] == [b"u+"]
+
+
+@pytest.mark.parametrize(("level", "count"), [(5, 0), (6, 1)])
+def test_only_second_rounds_at_level_6_store_a_name(level: int, count: int) -> None:
+    cluster = SlowLinks("siblings", level)
+    setter = cross_an_append(cluster)
+    assert len([one for one in stored(cluster, setter) if one.first_round]) == count
+    cluster.call(setter, "KV.PUT b:{k} w OP 8")
+    assert [one.deleted for one in stored(cluster, setter)] == [()]
+
+
+class Race:
+    """A put of `v`, a put of `uu` and a write that reads, with their messages in a random order."""
+
+    def __init__(self, cluster: SlowLinks, seed: int) -> None:
+        self.cluster, self.rng, self.key = cluster, random.Random(seed), f"b:{{k}}{seed}"
+        self.editor, self.other, self.setter = replicas = cluster.preference_list(b"{k}")[0]
+        self.speeds = {link: self.rng.choice((1, 5, 25)) for link in permutations(replicas, 2)}
+
+    def begin(self, node: int, line: str) -> Session:
+        session = self.cluster.begin(node, line.replace("b:{k}", self.key))
+        for _ in range(self.rng.randrange(3)):
+            self.step()
+        return session
+
+    def step(self) -> None:
+        if links := [link for link, messages in self.cluster.waiting.items() if messages]:
+            self.pass_on(self.rng.choices(links, [self.speeds[one] for one in links])[0])
+        else:
+            self.cluster.world.run(2)
+
+    def pass_on(self, link: tuple[int, int]) -> None:
+        Cluster.transmit(self.cluster, *link, self.cluster.waiting[link].pop(0))
+        self.cluster.world.run(2)
+
+    def reply(self, session: Session) -> Any:
+        while not (replies := session.replies()):
+            self.step()
+        return replies[0]
+
+    def run(self, put: str, write: str) -> bool:
+        """True if `write` has replaced `v` after reading it."""
+        cluster = self.cluster
+        cluster.waiting = {link: [] for link in self.speeds}
+        sessions = [self.begin(self.setter, put), self.begin(self.other, "SET b:{k} uu")]
+        for _ in range(len(cluster.waiting[self.setter, self.editor])):
+            self.pass_on((self.setter, self.editor))
+        context, rows = self.reply(self.begin(self.editor, "KV.GET b:{k} R 1")) or (b"", [])
+        reply = self.reply(self.begin(self.editor, write.replace("@", context.decode()))) if rows else None
+        for session in sessions:
+            self.reply(session)
+        for link in self.speeds:
+            cluster.deliver(*link)
+        if reply is None or isinstance(reply, Exception):
+            return False
+        if "CTX" in write:
+            return b"v" in [row[0] for row in rows]
+        return reply in (2, b"v") or cluster.call(self.editor, f"GET {self.key}-moved") == b"v"
+
+    def values(self) -> list[bytes]:
+        return [row[0] for row in (self.cluster.call(self.setter, f"KV.GET {self.key} R 3") or (b"", []))[1]]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
+def test_a_put_with_an_operation_id_returns_in_no_order_of_messages(conflicts: str, write: str) -> None:
+    cluster = SlowLinks(conflicts)
+    races = [Race(cluster, seed) for seed in range(SEEDS)]
+    read = [race for race in races if race.run("KV.PUT b:{k} v OP 7", write)]
+    assert read and [race.key for race in read if b"v" in race.values()] == []

@@ -74,12 +74,20 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of a delete: the operations that had written what it has replaced itself. A retry may be under way.
 
     A value holds its `origin` here, and from feature level 4 a stamp after it (`core.causality.origins`), because a
-    further field would change the encoding of every record."""
+    further field would change the encoding of every record. A value without an origin may hold its `first_round`."""
 
     @property
     def origin(self) -> tuple[int, ...]:
         """Whose lifetime this value has kept (`core.causality.origins`). Empty: it began a lifetime of its own."""
-        return () if self.kind == TOMBSTONE else self.deleted[:2]
+        return () if self.kind == TOMBSTONE or len(self.deleted) < 2 else self.deleted[:2]
+
+    @property
+    def first_round(self) -> int:
+        """Of a later event of a put with an operation id: the name of its first dot (`core.quorum.second_round`).
+
+        0: it has none. Unlike `ended`, it does not pass on to the write that replaces the value.
+        """
+        return self.deleted[0] if len(self.deleted) == 1 and self.kind != TOMBSTONE else 0
 
     @property
     def dot(self) -> Dot:

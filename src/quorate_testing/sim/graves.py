@@ -31,6 +31,11 @@ def dead_since_ms(sibling: Sibling) -> int:
     return max(written_ms, sibling.expiry_ms) if sibling.expiry_ms else 0
 
 
+def _names(sibling: Sibling) -> tuple[int, int]:
+    """Those by which another write can end it."""
+    return sibling.operation, sibling.first_round
+
+
 def _as_read(record: Record) -> list[Sibling]:
     """Its siblings, with the lifetimes that readers see: a later value without a context shortens an earlier one's."""
     shown = {sibling.dot: sibling for sibling in live_siblings(record, 0)}
@@ -112,7 +117,7 @@ class Graves:
         """Writes of which another version is kept or was dead, or that had ended with it: readers went by that one."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
-            if (since_ms == 0 or since_ms > horizon_ms) and sibling.operation not in ended:
+            if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_names(sibling)):
                 if replaced and covers(replaced, sibling.dot):
                     continue
                 if is_settled:
@@ -131,7 +136,7 @@ class Graves:
         siblings = _as_read(record)
         dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
         ended = {operation for sibling in dead for operation in (sibling.operation, *sibling.ends) if operation}
-        return all(sibling in dead or sibling.operation in ended for sibling in siblings)
+        return all(sibling in dead or not ended.isdisjoint(_names(sibling)) for sibling in siblings)
 
     def _given_up(self, member: int, key: bytes, old: Record) -> None:
         """`member` held old copies and has removed one: what that knew was collected, or is elsewhere."""

@@ -61,6 +61,8 @@ from quorate.core.record_types import BLIND
 
 NAMED_PUTS_LEVEL: Final = 3
 """The feature level from which takers and second rounds use `name_of_put`."""
+FIRST_ROUNDS_LEVEL: Final = 6
+"""The feature level from which values store `Sibling.first_round`."""
 _COUNTS_BY_EXPIRY_LEVEL: Final = 3
 _NAME_BITS: Final = 40
 _NAME_PREFIX: Final = 0x7A11ED
@@ -98,7 +100,7 @@ def _sync_with_cells(left: Record, right: Record) -> Record:
 
 def _any_origin(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
-        if sibling.deleted and sibling.kind != TOMBSTONE:
+        if len(sibling.deleted) > 1 and sibling.kind != TOMBSTONE:
             return True
     return False
 
@@ -244,13 +246,23 @@ def name_of_dot(actor: Actor, counter: int) -> int:
     return _NAME_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
 
 
+def with_first_round(event: Sibling, level: int) -> Sibling:
+    """`event`, which is about to get a new dot, with the name by which edits know it (`unfinished_puts`).
+
+    A put without an operation id has that name as its id.
+    """
+    if level < FIRST_ROUNDS_LEVEL or event.kind == TOMBSTONE or event.deleted or is_derived(event.operation):
+        return event
+    return replace(event, deleted=(name_of_dot(event.actor, event.counter),))
+
+
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
     """The names of those values whose puts may still have a second round, for a write that builds on them.
 
     They are all derived: operation ids would push retries out of `Sibling.ended`.
     """
     return [
-        name_of_dot(one.actor, one.counter)
+        one.first_round or name_of_dot(one.actor, one.counter)
         for one in siblings
         if one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND)
         if not one.origin and _is_recent(one.time, now_ms)
@@ -467,7 +479,9 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`old_formats.aliases`).
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (
-            sibling.operation in known or clock.get(representative.actor, 0) >= representative.counter
+            sibling.operation in known
+            or sibling.first_round in known
+            or clock.get(representative.actor, 0) >= representative.counter
         ):
             if sibling.actor not in unseen:
                 attempts[sibling.actor] = sibling.counter
@@ -537,7 +551,8 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     if any(sibling.ends for sibling in siblings):
         for sibling in sorted(siblings, key=_time_and_dot, reverse=True):
             if sibling.operation not in ends:
-                ends.update({one: sibling for one in sibling.ends if one != sibling.operation and one not in ends})
+                ended = _ends_among(sibling, siblings)
+                ends.update({one: sibling for one in ended if one != sibling.operation and one not in ends})
     found = []
     for sibling in siblings:
         representative = chosen.get(sibling.operation, sibling)
@@ -546,6 +561,15 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
             representative = chosen.get(ending.operation, ending)
         found.append(representative)
     return found
+
+
+def _ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
+    """The operations that `ending` has ended, including those of `siblings` whose first rounds it names."""
+    ends = ending.ends
+    for sibling in siblings:
+        if sibling.deleted and (name := sibling.first_round) and name in ending.ended:
+            ends += (sibling.operation,)
+    return ends
 
 
 def winner(siblings: list[Sibling]) -> Sibling:
@@ -568,7 +592,7 @@ def resolve_last_write_wins(record: Record) -> Record:
         return record
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
-    if shown.operation == latest.operation or latest.operation not in shown.ends:
+    if shown.operation == latest.operation or latest.operation not in _ends_among(shown, [latest]):
         return Record(record.clock, [latest], record.cells)
     return record if len(siblings) == 2 else Record(record.clock, sorted([latest, shown], key=_dot), record.cells)
 
@@ -585,10 +609,17 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 def has_ended(record: Record, operation: int) -> bool:
     """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
     for sibling in record.siblings:
-        has_replaced = operation in sibling.ended or (operation in sibling.deleted and sibling.kind == TOMBSTONE)
-        if has_replaced and operation != sibling.operation:
+        if operation != sibling.operation:
+            if operation in sibling.ended or (operation in sibling.deleted and sibling.kind == TOMBSTONE):
+                return True
+        elif sibling.deleted and _is_first_round_ended(sibling, record.siblings):
             return True
     return False
+
+
+def _is_first_round_ended(value: Sibling, siblings: list[Sibling]) -> bool:
+    name = value.first_round
+    return bool(name) and any(name in other.ended and other.operation != value.operation for other in siblings)
 
 
 def _dot(sibling: Sibling) -> Dot:

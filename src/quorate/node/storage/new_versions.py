@@ -33,6 +33,7 @@ from quorate.core.causality.dotted_version_vectors import (
     update,
     winner,
     with_all_attempts,
+    with_first_round,
     with_puts_read,
     without_unseen_rounds,
 )
@@ -114,8 +115,15 @@ def _ended_before(record: Record, marker: int, request: PutRequest, seen: Contex
     return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
 
 
+def _is_named(own: Sibling, here: Record, told: Context) -> bool:
+    """True if a write that has read the value `own` names it by a dot."""
+    names = (name_of_dot(own.actor, own.counter), own.first_round)
+    return any(name in told.ended or has_ended(here, name) for name in names if name)
+
+
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
-    """Give the new value in `made`, which is the latest, an origin with its stamp (`core.causality.origins`)."""
+    """Give the new value in `made`, which is the latest, an origin with its stamp (`core.causality.origins`), or the
+    name of its first round."""
     if not origin:
         return made
     record = decode_record(made[1])
@@ -314,8 +322,8 @@ class NewVersions:
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
         is_taken = False
         if self._view.level >= NAMED_PUTS_LEVEL and own.kind != TOMBSTONE:
-            own, derived = replace(own, operation=name_of_put(own)), name_of_dot(own.actor, own.counter)
-            is_taken = derived in told.ended or has_ended(here, derived)
+            own = replace(own, operation=name_of_put(own))
+            is_taken = _is_named(own, here, told)
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
@@ -352,7 +360,8 @@ class NewVersions:
         made = self._add(
             found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
         )
-        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), own.deleted if own.origin else ())
+        inherited = () if kind == TOMBSTONE else with_first_round(own, self._view.level).deleted
+        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), inherited)
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """`event` of a put from here as one that is later than `after`, and the marker beside it.
@@ -369,7 +378,7 @@ class NewVersions:
             if not vouched:
                 marker = actor
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
-        return replace(event, actor=actor, counter=counter, time=time), marker
+        return replace(with_first_round(event, self._view.level), actor=actor, counter=counter, time=time), marker
 
     def change_cells(
         self,
