@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.core.causality.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
@@ -19,6 +19,9 @@ from quorate.core.causality.origins import (
 from quorate.core.cells import has_names
 from quorate.core.generations import Generation, generation_of
 from quorate.core.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
+
+RECENT_STRINGS_MAX: Final = 4
+"""How many expired strings an edit spares for reachable regions. Each costs its value, and an actor in the clock."""
 
 
 class KeptLifetime(NamedTuple):
@@ -73,9 +76,30 @@ def _origin_of_cells(record: Record, found: Generation) -> Origin:
     return (0, found.previous) if has_names(record.cells) else ()
 
 
-def may_live_elsewhere(record: Record, now_ms: int, apart_since_ms: int) -> list[Sibling]:
-    """The expired strings that a replica which is out of touch since `apart_since_ms` may have prolonged."""
-    if not apart_since_ms or has_names(record.cells):
+def may_live_elsewhere(record: Record, now_ms: int, apart_since_ms: int, under_way_ms: int) -> list[Sibling]:
+    """The expired strings that another replica may have prolonged.
+
+    `apart_since_ms`: since when one is out of touch; 0: none is. `under_way_ms`: how long a change from a reachable
+    one can take to arrive.
+    """
+    if not (apart_since_ms or under_way_ms) or has_names(record.cells):
         return []
-    values = [one for one in record.siblings if one.kind != TOMBSTONE and one.time >> LOGICAL_BITS <= apart_since_ms]
-    return [one for one in values if 0 < one.expiry_ms <= now_ms]
+    known: list[Sibling] = []
+    recent: list[Sibling] = []
+    for one in record.siblings:
+        if one.kind == TOMBSTONE or not 0 < one.expiry_ms <= now_ms:
+            continue
+        if apart_since_ms and one.time >> LOGICAL_BITS <= apart_since_ms:
+            known.append(one)
+        elif now_ms < one.expiry_ms + under_way_ms:
+            recent.append(one)
+    if len(recent) > RECENT_STRINGS_MAX:
+        # Other regions are most likely to have seen the one that lived longest, so brief ones must not push it out.
+        recent.sort(key=lambda one: one.time)
+        latest = recent[1 - RECENT_STRINGS_MAX :]
+        recent = [max(recent[: -len(latest)], key=_lived_ms), *latest]
+    return known + recent
+
+
+def _lived_ms(value: Sibling) -> int:
+    return value.expiry_ms - (value.time >> LOGICAL_BITS)

@@ -64,7 +64,16 @@ _time: Final = attrgetter("time")
 class Rules:
     """What a write has to know of its bucket and its cluster."""
 
-    __slots__ = ("apart_since_ms", "contact_changed_ms", "last_write_wins", "level", "linear", "seen_changes", "ttl_ms")
+    __slots__ = (
+        "apart_since_ms",
+        "contact_changed_ms",
+        "has_other_regions",
+        "last_write_wins",
+        "level",
+        "linear",
+        "seen_changes",
+        "ttl_ms",
+    )
 
     def __init__(
         self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart_since_ms: int = 0
@@ -76,6 +85,8 @@ class Rules:
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
         """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
+        self.has_other_regions = False
+        """The key has replicas there, so an acknowledged change of its lifetime may still be under way."""
         self.contact_changed_ms = 0
         """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
         self.seen_changes: SeenChanges = none_seen
@@ -83,6 +94,13 @@ class Rules:
     def in_touch_ms(self, now_ms: int) -> int | None:
         """For how long all replicas have been reachable. None: one may be cut off."""
         return None if self.apart_since_ms else now_ms - self.contact_changed_ms
+
+    def spared_by_patch(self, record: Record, now_ms: int) -> list[Sibling]:
+        """The expired strings that stay beside an edit, because they may have been prolonged elsewhere."""
+        if self.last_write_wins:
+            return []
+        under_way_ms = SUPERSEDED_KEPT_MS if self.has_other_regions else 0
+        return may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms)
 
 
 def writes_level_2(record: Record | None, level: int) -> bool:
@@ -224,8 +242,8 @@ class CellEvent:
         if not kept.origin:
             return [new]
         siblings = [replace(new, deleted=kept.stamped_origin())]
-        if not blind and not self._rules.last_write_wins:
-            expired = may_live_elsewhere(self._record, self.now_ms, self._rules.apart_since_ms)
+        if not blind:
+            expired = self._rules.spared_by_patch(self._record, self.now_ms)
             siblings += [one for one in expired if one.actor != self.actor]
         return sorted(siblings, key=lambda one: one.dot)
 

@@ -42,7 +42,7 @@ from quorate.core.causality.version_vectors import descends, end_of_block
 from quorate.core.cells import has_names
 from quorate.core.changes import PATCH, Change
 from quorate.core.errors import CallerError
-from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep, may_live_elsewhere
+from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import SIBLINGS_MAX
 from quorate.core.messages import NO_PREVIOUS
@@ -398,10 +398,10 @@ class NewVersions:
         minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
-        if rules.apart_since_ms and record is not None and any(change.action == PATCH for change in changes):
+        if record is not None and record.siblings and any(change.action == PATCH for change in changes):
             # The strings that a patch spares must stay the last events of their actors.
-            spared = [one.actor for one in may_live_elsewhere(record, now_ms, rules.apart_since_ms)]
-            if actor in spared and not rules.last_write_wins:
+            spared = [one.actor for one in rules.spared_by_patch(record, now_ms)]
+            if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
                 actor = unobstructed(marker, record, seen) or self._epochs.mint()
         time = self._hybrid_clock.tick(now_ms, context_of(record).time)
