@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.causality.cell_events import SUPERSEDED_KEPT_MS
+from quorate.core.causality.dotted_version_vectors import live_siblings
 from quorate.core.kept_lifetimes import RECENT_STRINGS_MAX
 from quorate.core.record import Record
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import AGAIN, EU, US, Regions
@@ -56,3 +57,11 @@ def test_one_healthy_region_spares_nothing() -> None:
     cluster = Cluster()
     cluster.call(cluster.first, on_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
     assert {len(record.siblings) for record in records(cluster)} == {1}
+
+
+def test_a_slower_clock_does_not_show_a_spared_string_again() -> None:
+    cluster = Regions()
+    cluster.call(US, on_key(0, "SET @ a PX 1000; wait 1010; APPEND @ b"))
+    (record, *_) = [one for one in records(cluster) if len(one.siblings) == 2]
+    expiry_ms = max(one.expiry_ms for one in record.siblings)
+    assert [one.value for one in live_siblings(record, expiry_ms - 100)] == [b"b"]

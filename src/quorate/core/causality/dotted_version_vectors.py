@@ -508,7 +508,22 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
         ]
         siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
         _end_together(siblings)
+        if now_ms and _any_origin(siblings):
+            siblings = _without_spared(siblings)
     return [sibling for sibling in siblings if _lives(sibling, now_ms)]
+
+
+def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
+    """Without those that had expired when a later edit was written. A slower clock must not show them again."""
+    edited_ms = 0
+    left: list[Sibling] = []
+    for sibling in reversed(siblings):
+        if not 0 < sibling.expiry_ms <= edited_ms:
+            left.append(sibling)
+        if sibling.origin:
+            edited_ms = max(edited_ms, sibling.time >> LOGICAL_BITS)
+    left.reverse()
+    return left
 
 
 def _end_together(siblings: list[Sibling]) -> None:
