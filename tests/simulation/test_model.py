@@ -11,7 +11,7 @@ from itertools import permutations
 
 import pytest
 
-from quorate_testing.sim.model import search
+from quorate_testing.sim.model import facts, search
 from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, explain
 
@@ -466,3 +466,15 @@ def test_a_change_from_none_is_explained_although_the_wide_search_gives_up(count
     monkeypatch.setattr(search._Search, "verdict", verdict)
     history = [operation(1, 1, "SADD", "key", "a"), operation(2, count, "SCARD", "key")]
     assert (explain(history).unexplained is None) == is_allowed
+
+
+@pytest.mark.parametrize(("written_ms", "now_ms", "stays"), [(5, 20, False), (5, 11, True), (10, 20, True)])
+def test_the_search_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms, now_ms, stays) -> None:
+    lifetime = facts.Lifetime(facts.LONG_AGO, facts.Moment(10, 12), True, facts.COMMANDED, 0)
+    permanent = facts.Fact(2, "twin", facts.STRING, "", "text", "", facts.LONG_AGO)
+    expiring = {
+        facts.Fact(0, "key", facts.LIFETIME, "", lifetime, "", facts.LONG_AGO),
+        facts.Fact(1, "key", facts.STRING, "", 1, "", facts.Moment(written_ms, written_ms)),
+    }
+    left = facts.without_expired_keys(frozenset({permanent, *expiring}), facts.Moment(now_ms, now_ms))
+    assert left == {permanent, *(expiring if stays else ())}

@@ -103,6 +103,17 @@ def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
     return facts
 
 
+def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]:
+    """Without the keys whose lifetimes have all surely ended, after their last write."""
+    left: list[Fact] = []
+    for key in {fact.key for fact in facts}:
+        own = [fact for fact in facts if fact.key == key]
+        end = max([one.end for one in lifetimes_in(own)], key=lambda one: one.latest, default=NEVER)
+        if not (end.surely_before(now) and all(fact.at.surely_before(end) for fact in own)):
+            left += own
+    return frozenset(left)
+
+
 def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> list[Fact]:
     # By write, not by time: the commands of one MULTI share their bounds, and the end can fall between them.
     times = {fact.write: fact.at for fact in facts}

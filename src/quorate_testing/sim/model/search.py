@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from quorate_testing.sim.model import commands
 from quorate_testing.sim.model.choices import Chooser, every_way
 from quorate_testing.sim.model.commands import READS, Command
-from quorate_testing.sim.model.facts import LIFETIME, Fact, Moment, State, is_text
+from quorate_testing.sim.model.facts import LIFETIME, NEVER, Fact, Moment, State, is_text, without_expired_keys
 from quorate_testing.sim.model.key import Key, Step
 
 STEPS_MAX: Final = 4_000
@@ -177,7 +177,8 @@ def explain(history: Sequence[Operation]) -> Verdict:
             if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
     if not verdict.complete:
-        return Verdict(True) if _is_explained_before_conversions(parts) else verdict
+        is_explained = _Search(parts, forgets=True).verdict().unexplained is None
+        return Verdict(True) if is_explained or _is_explained_before_conversions(parts) else verdict
     # These stages are rarely needed, and make the search much wider.
     wider = _Search(parts, all_stages=True).verdict()
     return wider if wider.unexplained is None else verdict
@@ -297,8 +298,12 @@ _Recent = tuple[tuple[int, State], ...]
 class _Search:
     """Depth first. Sets of operations are bit masks."""
 
-    def __init__(self, history: Sequence[Operation], all_stages: bool = False) -> None:
-        """`all_stages`: a first step may also remove only some of the writes that are concurrent with it."""
+    def __init__(self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False) -> None:
+        """`all_stages`: a first step may also remove only some of the writes that are concurrent with it.
+
+        `forgets`: a key that has surely expired leaves nothing behind. That allows less, and leaves far fewer choices.
+        """
+        self._forgets = forgets
         self._all_stages = all_stages
         self._history = history = sorted(history, key=lambda one: (one.round, one.began_us))
         numbers = range(len(history))
@@ -442,7 +447,12 @@ class _Search:
                 rest.append((number, state))
             else:
                 common = common.merge(state)
-        return (common, tuple(sorted(rest, key=lambda entry: entry[0]))) if rest else (State(common.facts), ())
+        if rest:
+            return common, tuple(sorted(rest, key=lambda entry: entry[0]))
+        if not self._forgets:
+            return State(common.facts), ()
+        clocks = [one.clock for at, one in enumerate(self._history) if not done >> at & 1 and one.clock.latest]
+        return State(without_expired_keys(common.facts, min(clocks, default=NEVER))), ()
 
     def _explanations(self, number: int, common: State, recent: _Recent, serial: bool = False) -> Iterator[State]:
         """The states that an operation can leave if it replies as it did."""
