@@ -20,6 +20,7 @@ class Regions(MembershipCluster):
     """Odd nodes are in eu, and even ones in us. Nothing fails."""
 
     call = Cluster.call
+    between_regions_ms = DELAY_MS
 
     def __init__(self) -> None:
         places = {node: "eu" if node % 2 else "us" for node in range(1, 7)}
@@ -30,7 +31,7 @@ class Regions(MembershipCluster):
         if sender % 2 == target % 2:
             super().transmit(sender, target, message)
         else:
-            self.world.at(DELAY_MS, lambda: MembershipCluster.transmit(self, sender, target, message))
+            self.world.at(self.between_regions_ms, lambda: MembershipCluster.transmit(self, sender, target, message))
 
 
 CASES: list[tuple[str, str, str, Any]] = [

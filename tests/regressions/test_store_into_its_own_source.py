@@ -14,8 +14,8 @@ from quorate.core.pages.adoption import is_builder
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import in_place
+from tests.regressions import test_quick_generations_drop_a_prolonged_value
 from tests.unit import resp_session
-from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key, race
 
 SETS = "SADD @ a b c; SADD @d b e"
@@ -56,21 +56,8 @@ ORDERED = [
 """The same for writes that conflict unless one coordinator orders them."""
 
 
-class Regions(MembershipCluster):
-    """Odd nodes are in one region and even nodes in another, 60 ms away."""
-
-    call = Cluster.call
-
-    def __init__(self) -> None:
-        places = {node: "eu" if node % 2 else "us" for node in range(1, 7)}
-        super().__init__(6, anti_entropy=True, regions=("eu", "us"), places=places)
-        self.world.run(5_000)
-
-    def transmit(self, sender: int, target: int, message: Any) -> None:
-        if sender % 2 == target % 2:
-            super().transmit(sender, target, message)
-        else:
-            self.world.at(60, lambda: MembershipCluster.transmit(self, sender, target, message))
+class Regions(test_quick_generations_drop_a_prolonged_value.Regions):
+    between_regions_ms = 60
 
 
 def held(cluster: Any, node: int, number: int) -> str:
