@@ -22,6 +22,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.shutdown_marker import read_marker
 from quorate.core.errors import StorageError
 from quorate.core.ports import OpenReport, Space, Witness
+from tests.live_copies import copy_at_rest
 
 END = b"\xff" * 64
 BATCHES = 50
@@ -133,7 +134,7 @@ def test_posix_shared_memory_tells_a_crash_from_an_older_copy(
 
     engine = opened(store, loop)
     assert engine.report == OpenReport(False, False, may_have_lost_writes=False, witness=Witness.AGREES)
-    shutil.copytree(store, snapshot)
+    copy_at_rest(store, snapshot)
     engine.write([(Space.DATA, b"k", b"new")])
     engine.close()
     shutil.rmtree(store)
@@ -225,7 +226,7 @@ def test_the_marker_and_the_machine_s_memory_name_the_same_incarnation(
 
 def copied(path: Path, name: str = "copy") -> Path:
     """A copy of a store's directory, as it is at this moment."""
-    return Path(shutil.copytree(path, path.with_name(name)))
+    return copy_at_rest(path, path.with_name(name))
 
 
 def put_back(path: Path, copy: Path) -> None:

@@ -19,6 +19,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import kept_gaps, prepare, refuse_cutting_log, salvage
 from quorate.core.errors import DamagedBlock, DamagedStore, StorageError
 from quorate.core.ports import Space, Witness
+from tests.live_copies import copy_at_rest
 from tests.regressions.damage import quick_folder
 
 KEYS = [b"\0\1key %04d" % number for number in range(600)]
@@ -105,7 +106,7 @@ def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None
     with opened(store) as engine:
         for key, value in written.items():
             engine.write([(Space.DATA, key, value)])
-        killed = Path(shutil.copytree(store, store.with_name("killed")))
+        killed = copy_at_rest(store, store.with_name("killed"))
     harm(max(killed.glob("rocksdb/*.log")), "flip", 0.1)
     with pytest.raises(DamagedStore), opened(killed):
         pass

@@ -46,6 +46,7 @@ from quorate.server.directory.json_files import read_document, write_document
 from quorate.server.process import run_node
 from tests import format_1
 from tests.format_1 import A, files_of, hint, key_of, ledger, record, ring, sibling, stored
+from tests.live_copies import copy_at_rest
 
 DAY_MS = 86_400_000
 NOW_MS = 1_800_000_000_000
@@ -123,7 +124,7 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
 
     def after_a_copy(function):
         def call(*arguments, **more):
-            copies.append(shutil.copytree(whole, tmp_path / str(len(copies))))
+            copies.append(copy_at_rest(whole, tmp_path / str(len(copies))))
             return function(*arguments, **more)
 
         return call
