@@ -141,9 +141,9 @@ class BucketSink:
         command.safety = Safety.ONCE  # The importer repeats it, as a retry.
         await self._calls.execute(self._directed(command), self._bucket, None)
 
-    async def has_ttl(self) -> bool:
+    async def ttl_ms(self) -> int:
         """See `importer.Sink`."""
-        return bool((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
+        return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
 
     async def exists(self, key: bytes) -> bool:
         """See `importer.Sink`."""

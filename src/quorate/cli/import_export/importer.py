@@ -7,8 +7,9 @@ made of the import's name and its place in the file, so a row that is sent again
 resumed import) is the same write, and does not replace what clients have written since. If the cluster cannot tell
 whether such a row was stored, its key stays as it is, and the row is reported as rejected.
 
-A value that had its bucket's `ttl` gets the `ttl` of the new bucket, unless it has expired. If that bucket has none,
-the value keeps its expiry.
+A key that takes several puts ends up whole or absent. Every run gives its values the same lifetimes (`lifetimes`), and
+the first part of a collection decides for the others, also in later batches. Once the bucket's `ttl` has ended a key,
+its remaining values are left out.
 
 Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
 which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
@@ -28,7 +29,8 @@ from msgspec.structs import replace
 
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value
-from quorate.cli.import_export.journal import Journal, Progress
+from quorate.cli.import_export.journal import FirstPart, Journal, Progress
+from quorate.cli.import_export.lifetimes import renewed
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown
@@ -45,6 +47,7 @@ IN_DOUBT = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
+_NOT_CONTINUED = "an earlier part of this collection was rejected"
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """Stores some rows of a batch in another way, and returns the others."""
@@ -65,8 +68,8 @@ class Sink(Protocol):
         """
         ...
 
-    async def has_ttl(self) -> bool:
-        """True if the bucket has a `ttl`. Raises `QuorateError`."""
+    async def ttl_ms(self) -> int:
+        """The bucket's `ttl`, or 0. Raises `QuorateError`."""
         ...
 
     async def exists(self, key: bytes) -> bool:
@@ -100,15 +103,12 @@ class Importer:
         self._in_bulk = in_bulk
         self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
         """What an earlier run may have sent."""
-        self._has_ttl: bool | None = None
+        self._ttl_ms: int | None = None
         """None until a value needs it."""
-        self._expired_key: bytes | None = None
-        """The key of the last value with a bucket's `ttl`, if that value had expired before any run sent it."""
-
-    @property
-    def lacks_ttl(self) -> bool:
+        self._first_parts: dict[bytes, FirstPart] = {}
+        """Of the keys in this batch."""
+        self.lacks_ttl = False
         """True if values had their bucket's `ttl`, and this bucket has none."""
-        return self._has_ttl is False
 
     async def run(self) -> None:
         """Import until the end of the file. However it ends, the journal has the position.
@@ -129,6 +129,8 @@ class Importer:
                     self._journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)
                 progress.offset, progress.line = self._rows.offset, self._rows.line
+                if last := next((row for row in reversed(batch) if isinstance(row, Row)), None):
+                    progress.first_part = self._first_parts.get(last.key)
                 self._on_progress(progress)
         finally:
             self._journal.save()
@@ -138,33 +140,22 @@ class Importer:
         begin = self._rows.offset
         for row in islice(rows, self._concurrency * BATCH_ROWS_PER_REQUEST):
             batch.append(row)
-            if self._rows.offset - begin > BATCH_BYTES_MAX:
+            # Repeated rows share no batch with new ones, because a batch has one `sent_ms`.
+            if self._rows.offset - begin > BATCH_BYTES_MAX or self._rows.line == self._sent_line:
                 break
         return batch
 
     async def _with_bucket_ttl(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
         """`batch`, without the expiry of those values that get the bucket's `ttl`."""
-        if not any(value.by_bucket for row in batch if isinstance(row, Row) for value in row.values):
+        if not any(map(_depends_on_ttl, batch)):
             return batch
-        if self._has_ttl is None:
-            self._has_ttl = await self._patience.call(self._sink.has_ttl)
-        if not self._has_ttl:
+        if self._ttl_ms is None:
+            self._ttl_ms = await self._patience.call(self._sink.ttl_ms)
+        if not self._ttl_ms:
+            self.lacks_ttl |= any(one.by_bucket for row in batch if isinstance(row, Row) for one in row.values)
             return batch
-        return [
-            replace(row, values=[self._renewed(row, one) for one in row.values]) if isinstance(row, Row) else row
-            for row in batch
-        ]
-
-    def _renewed(self, row: Row, value: Value) -> Value:
-        """The first part of a collection decides for all its parts, however much later they come."""
-        if not value.by_bucket or not value.expires_ms:
-            return value
-        has_expired = row.key == self._expired_key
-        if not value.members_before:
-            has_expired = value.expires_ms <= time.time() * 1000
-            may_be_stored = row.line <= self._sent_line and value.expires_ms > self._sent_ms
-            self._expired_key = row.key if has_expired and not may_be_stored else None
-        return value if has_expired else replace(value, expires_ms=None)
+        times = self._ttl_ms, self._journal.progress.sent_ms, int(time.time() * 1000)
+        return [replace(row, values=renewed(row.values, *times)) if isinstance(row, Row) else row for row in batch]
 
     async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
         """Store the rows of a batch; gives those that cannot be stored, in the order of the file."""
@@ -175,7 +166,8 @@ class Importer:
                 rejected.append(row)
             else:
                 by_key.setdefault(row.key, []).append(row)
-        keys = iter(by_key.values())
+        keys, first = iter(by_key.values()), self._journal.progress.first_part
+        self._first_parts = {first.key: first} if first else {}
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(min(self._concurrency, len(by_key))):
@@ -187,30 +179,26 @@ class Importer:
     async def _store_last(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
         """Of each key's rows, store the last that the cluster accepts, and the parts that continue it."""
         for rows in keys:
-            parts: list[Row] = []
+            key, parts = rows[0].key, list[Row]()
+            first, last_begun = self._first_parts.get(key), None
             for row in reversed(rows):
                 if row.values[0].members_before:
-                    parts.append(row)
+                    parts.insert(0, row)
                     continue
-                error = await self._try(row, rejected, bool(parts))
-                if error is None:
+                error = await _try(self._put_first_part if parts else self._put, row, rejected)
+                begun = FirstPart(key, row.values[0].expires_ms, error is not None)
+                last_begun = last_begun or begun
+                if error is None or isinstance(error, _InDoubt):
+                    first = begun
                     break
-                rejected += [_rejected(part, "an earlier part of this collection was rejected") for part in parts]
+                rejected += [_rejected(part, _NOT_CONTINUED) for part in parts]
                 parts = []
-                if isinstance(error, _InDoubt):
-                    break
-            for part in reversed(parts):
-                await self._try(part, rejected)
-
-    async def _try(self, row: Row, rejected: list[Rejected], is_continued: bool = False) -> Exception | None:
-        try:
-            await (self._put_first_part(row) if is_continued else self._put(row))
-        except Forbidden:
-            raise  # It holds for all rows.
-        except (CallerError, _InDoubt) as error:
-            rejected.append(_rejected(row, str(error)))
-            return error
-        return None
+            # Without a first part, as in a file that was split, the others continue what the key holds.
+            self._first_parts[key] = first or FirstPart(key, rows[0].values[0].expires_ms)
+            for part in parts:
+                await _try(self._put_later_part, part, rejected)
+            if last_begun and last_begun.is_rejected:
+                self._first_parts[key] = last_begun  # The next batch continues that row, and not an earlier one.
 
     async def _put_first_part(self, row: Row) -> None:
         """The cluster does not recognise this row once an earlier run has added the parts that continue it."""
@@ -220,19 +208,35 @@ class Importer:
             if not await self._patience.call(partial(self._sink.begins_with, row.key, row.values[0])):
                 raise
 
+    async def _put_later_part(self, row: Row) -> None:
+        first = self._first_parts[row.key]
+        if first.is_rejected:
+            raise CallerError(_NOT_CONTINUED)
+        if first.expires_ms is None and self._ttl_ms and await self._is_gone(row.key):
+            return
+        try:
+            await self._put(replace(row, values=[replace(row.values[0], expires_ms=first.expires_ms)]))
+        except _InDoubt:
+            self._first_parts[row.key] = replace(first, is_rejected=await self._is_gone(row.key))
+            raise
+
     async def _put(self, row: Row) -> None:
-        first = row.values[0]
-        is_renewed_part = first.members_before and first.by_bucket and first.expires_ms is None
-        if is_renewed_part and not await self._patience.call(partial(self._sink.exists, row.key)):
-            return  # The earlier parts have expired, and this one must not bring back some of the members.
-        now_ms = time.time() * 1000
+        now_ms, progress = time.time() * 1000, self._journal.progress
         context = "" if len(row.values) > 1 else None
+        may_have_ended = False
         for index, value in enumerate(row.values):
-            if not value.expires_ms or value.expires_ms > now_ms:
-                operation = operation_id(self._journal.progress.run, row.line, index)
-                after = await self._put_value(row, value, operation, context)
-                if context is not None:
-                    context = later_than(after)
+            if value.expires_ms and value.expires_ms <= now_ms:
+                continue
+            if value.expires_ms is None and may_have_ended and await self._is_gone(row.key):
+                continue
+            after = await self._put_value(row, value, operation_id(progress.run, row.line, index), context)
+            if context is not None:
+                context = later_than(after)
+            if value.expires_ms is None and self._ttl_ms:
+                may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
+
+    async def _is_gone(self, key: bytes) -> bool:
+        return not await self._patience.call(partial(self._sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
         sent_ms: float = self._sent_ms if row.line <= self._sent_line else 0
@@ -253,6 +257,24 @@ class Importer:
         if after is None:
             raise _InDoubt(IN_DOUBT)
         return after
+
+
+async def _try(put: Callable[[Row], Awaitable[None]], row: Row, rejected: list[Rejected]) -> Exception | None:
+    try:
+        await put(row)
+    except Forbidden:
+        raise  # It holds for all rows.
+    except (CallerError, _InDoubt) as error:
+        rejected.append(_rejected(row, str(error)))
+        return error
+    return None
+
+
+def _depends_on_ttl(row: Row | Rejected) -> bool:
+    if isinstance(row, Rejected):
+        return False
+    has_several_puts = len(row.values) > 1 or row.values[0].members_before > 0
+    return any(one.by_bucket or (has_several_puts and one.expires_ms is None) for one in row.values)
 
 
 def _rejected(row: Row, reason: str) -> Rejected:

@@ -24,6 +24,15 @@ _FINGERPRINT_BYTES = 64 * 1024
 _RESTART = "start over with --restart"
 
 
+class FirstPart(msgspec.Struct, frozen=True, gc=False):
+    """What became of a row that later rows may continue."""
+
+    key: bytes
+    expires_ms: int | None
+    """As it was put (`Value.expires_ms`). It holds for all parts."""
+    is_rejected: bool = False
+
+
 class Progress(msgspec.Struct):
     """What the journal holds."""
 
@@ -45,6 +54,8 @@ class Progress(msgspec.Struct):
     """Rows up to this line may have been sent."""
     sent_ms: int = 0
     """When the first of them after `offset` was sent, in Unix milliseconds."""
+    first_part: FirstPart | None = None
+    """Of the last key before `offset`."""
 
 
 class Journal:
