@@ -9,11 +9,8 @@ and DEL at the first replica: replicas that know more report it when they store 
 it (`core.causality.missed_writes`).
 
 A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
-can be reached, it goes on without one. Pops, GETDEL, and edits that last-write-wins could drop are refused then. A
-pop or GETDEL is stored only when its client's node knows what it takes (`handover`).
-
-A GETSET that turns out to return increments is a drain. It is refused without a majority too. With several regions, it
-leaves the write, and comes back with a turn in the first region (`first_region`).
+can be reached, the write goes on without one, and without the requests that depend on it (`turn_rules`). A pop or
+GETDEL is stored only when its client's node knows what it takes (`handover`).
 
 A request that changes nothing is answered only when W nodes hold what it has seen. Otherwise a member might be gone on
 one node only, by a write that was never acknowledged.
@@ -32,18 +29,7 @@ from quorate.core.causality.dotted_version_vectors import context_of, resolve_la
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import (
-    ADD,
-    CLAIM_SOURCE,
-    CLEAR,
-    DELETE,
-    EXCHANGE,
-    PATCH,
-    RAISE,
-    Change,
-    is_long,
-    keeps_lifetime,
-)
+from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
@@ -55,9 +41,9 @@ from quorate.core.pages.long_writes import adapts
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult, written_context
+from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.core.takes import RECEIPTS_LEVEL
-from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, may_drain, takes_data, takes_turn
+from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_turn
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.handover import Handover
@@ -66,7 +52,15 @@ from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
-from quorate.node.serving.turns import OVERTAKEN, Turn, are_majorities, no_majority_to_take
+from quorate.node.serving.turn_rules import (
+    Refusal,
+    barred_drains,
+    end_turn,
+    refusal_of_edits,
+    refusal_of_takes,
+    refusal_of_turn,
+)
+from quorate.node.serving.turns import Turn, are_majorities, no_majority_to_take
 from quorate.node.serving.witnesses import Witnesses
 from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.storage.records import Previous
@@ -78,7 +72,6 @@ if TYPE_CHECKING:
 _EARLY_LEVEL: Final = 4
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
-_NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 _NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
@@ -243,47 +236,28 @@ class CellOperation:
         return True
 
     def _on_turn(self) -> None:
-        coordinator, turn = self._coordinator, self._turn
+        coordinator, key, turn = self._coordinator, self._key, self._turn
         if turn is None or not self._requests:
             return
-        bucket = coordinator.view.bucket_of(self._key)
         if turn.is_held:
-            self._lasting = turn.agreed_digest(max(bucket.properties.r_before_write, self._w()))
+            r = max(coordinator.view.bucket_of(key).properties.r_before_write, self._w())
+            self._lasting = turn.agreed_digest(r)
             self._settled = self._lasting != NO_PREVIOUS
             self.start()
-            return
-        failure, refused = turn.refusal, [one for one in self._requests if takes_turn(one.request.changes)]
-        if failure is None:
-            missing = [one for one in bucket.placement_of(self._key).others if not coordinator.peers.usable(one)]
-            failure = coordinator.peers.failure("unavailable", _NO_MAJORITY, missing)
-            if not self._go_on_without_takers():
-                return
-            refused = [one for one in refused if bucket.last_write_wins and one.request.changes[0].action == PATCH]
-        if not refused or self._go_on_without(refused, coordinator.load.put_failed(failure)):
+        elif turn.refusal is not None:
+            if self._go_on_after(refusal_of_turn(coordinator, self._requests, turn.refusal)):
+                self.start()
+        elif self._go_on_without_majority() and self._go_on_after(refusal_of_edits(coordinator, key, self._requests)):
             self.start()
 
-    def _go_on_without_takers(self) -> bool:
-        """No majority is at hand. Returns whether any request is left."""
+    def _go_on_without_majority(self) -> bool:
+        """Returns whether any request is left."""
         self._lacks_majority = True
-        takers = [one for one in self._requests if _needs_majority(one.request)]
-        if not takers or self._coordinator.view.level < TURNS_LEVEL:
-            return True
-        failure = no_majority_to_take(self._coordinator, self._coordinator.view.placement_of(self._key).replicas)
-        return self._go_on_without(takers, self._coordinator.load.put_failed(failure))
+        return self._go_on_after(refusal_of_takes(self._coordinator, self._key, self._requests))
 
-    def _barred_drains(self) -> list[WaitingRequest]:
-        """Of the requests that have returned the stored increments, those that lack a majority or a turn."""
-        view, barred = self._coordinator.view, []
-        has_regions = bool(view.placement_of(self._key).first_sides)
-        for one in self._requests:
-            changes = one.request.changes
-            if type(one.outcome) is not tuple:
-                continue
-            if may_drain(changes) and (self._lacks_majority or (has_regions and not one.has_first_turn)):
-                barred.append(one)
-            elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
-                break  # Later requests see only increments of this write, which no other coordinator can return.
-        return barred
+    def _go_on_after(self, refusal: Refusal | None) -> bool:
+        """Returns whether any request is left."""
+        return refusal is None or self._go_on_without(refusal[0], refusal[1])
 
     def _go_on_without_drains(self, drains: list[WaitingRequest], placement: Placement) -> None:
         coordinator, self._drains = self._coordinator, None
@@ -480,7 +454,9 @@ class CellOperation:
         has_increments = self._turn is not None and shows_increments(write.event)
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
-        self._drains = self._barred_drains() if has_increments else None
+        if has_increments:
+            placement = self._coordinator.view.placement_of(self._key)
+            self._drains = barred_drains(placement, self._requests, self._lacks_majority)
         if self._drains:
             return None, marker
         if not write.changed or (any_refused and not self._settled and self._read_failure is None):
@@ -604,14 +580,14 @@ class CellOperation:
             # A stale value or lifetime would hide the right one.
             if not self._go_on_without([one for one in self._requests if keeps_lifetime(one.request.changes)], result):
                 return
-            if not self._go_on_without_takers():
+            if not self._go_on_without_majority():
                 return
         elif coordinator.view.version == get.version:
             self._settled = True
             sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.unknowing]
             if self._turn is not None and self._turn.is_held and not are_majorities(sides, get.answers):
                 self._turn.spoil()  # A fallback has answered in place of a replica.
-            elif not are_majorities(sides, knowing) and not self._go_on_without_takers():
+            elif not are_majorities(sides, knowing) and not self._go_on_without_majority():
                 return
             if len(get.answers) >= self._w() and not get.behind(get.digest):
                 self._lasting = get.digest if get.placement.coordinates else NO_PREVIOUS
@@ -649,24 +625,15 @@ class CellOperation:
     def _answer(self, result: PutResult) -> None:
         self._coordinator.load.measures.puts["ok"] += len(self._requests) - 1
         if self._handover is None:
-            self._end_turn(result, [])
+            self._end_turn(result)
         else:
-            self._handover.end(self._requests, self._left_ms(), lambda unproven: self._end_turn(result, unproven))
+            self._handover.end(self._requests, self._left_ms(), partial(self._end_turn, result))
 
-    def _end_turn(self, result: PutResult, unproven: list[WaitingRequest]) -> None:
-        """`unproven`: the requests whose receipts too few replicas have."""
-        for one in unproven:
-            one.outcome = OVERTAKEN
+    def _end_turn(self, result: PutResult) -> None:
         if self._turn is None:
             self._end(result)
         else:
-            self._turn.end(self._left_ms(), lambda lasted: self._on_turn_ended(result, lasted))
-
-    def _on_turn_ended(self, result: PutResult, lasted: bool) -> None:
-        for one in self._requests:
-            if not lasted and takes_turn(one.request.changes):
-                one.outcome = OVERTAKEN
-        self._end(result)
+            end_turn(self._turn, self._requests, self._left_ms(), partial(self._end, result))
 
     def _fail(self, failure: Failure) -> None:
         if self._held and failure.kind != "unknown":
@@ -690,9 +657,3 @@ class CellOperation:
         finally:
             if requests:
                 self._done(self._key)
-
-
-def _needs_majority(request: PutRequest) -> bool:
-    """True if it takes data, or puts back a member unless that is there: a stale record would still show it."""
-    changes = request.changes
-    return takes_data(changes) or changes[0].action == CLAIM_SOURCE or (request.is_local and takes_turn(changes))

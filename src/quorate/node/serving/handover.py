@@ -15,8 +15,9 @@ from quorate.core.takes import RECEIPTS_LEVEL, Receipt, Take
 from quorate.core.turns import is_of_move, takes_data
 from quorate.node.peers.steps import run
 from quorate.node.serving.key_queues import WaitingRequest
+from quorate.node.serving.receipts import Sides
 from quorate.node.serving.takers import Notices
-from quorate.node.serving.turns import Turn, take_sides, turn_sides
+from quorate.node.serving.turns import OVERTAKEN, Turn, take_sides, turn_sides
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
@@ -60,10 +61,8 @@ class Handover:
             self._turn.is_in_doubt = self.notices.are_unmet(())
         return is_allowed
 
-    def end(
-        self, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[list[WaitingRequest]], None]
-    ) -> None:
-        """A majority has the write. `done` gets the requests whose receipts it does not have."""
+    def end(self, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
+        """A majority has the write. Requests whose receipts it does not store get an unknown outcome."""
         self._look(requests)
         coordinator, is_in_doubt = self._coordinator, self.notices.are_unmet(requests)
         if self._turn is not None:
@@ -82,10 +81,14 @@ class Handover:
             if receipt is not None and here:
                 due[one] = receipt
         if due:
-            leaving = coordinator.receipts.leave(self._key, list(due.values()), sides, timeout_ms)
-            run(leaving, lambda are_stored: done([] if are_stored else list(due)))
+            run(self._leave(due, sides, timeout_ms), lambda _: done())
         else:
-            done([])
+            done()
+
+    async def _leave(self, due: dict[WaitingRequest, Receipt], sides: Sides, timeout_ms: int) -> None:
+        if not await self._coordinator.receipts.leave(self._key, list(due.values()), sides, timeout_ms):
+            for one in due:
+                one.outcome = OVERTAKEN
 
     def _look(self, requests: Sequence[WaitingRequest]) -> None:
         takings, self._takings = self._takings, None
