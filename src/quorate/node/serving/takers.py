@@ -50,81 +50,43 @@ _Noticed = tuple[_Outcomes, Take | None]
 log = logging.getLogger(__name__)
 
 
-class Takers:
-    """This node as a taker."""
+class _Attempt:
+    """One attempt at a pop or GETDEL, at its taker."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
+    def __init__(self, coordinator: Coordinator, asked: PutRequest, taker: Taker, has_left: HasLeft) -> None:
+        self.request = replace(asked, taker=taker)
+        self.has_left = has_left
+        self.notice: Notice | None = None
+        """The latest."""
         self._coordinator = coordinator
-        self._last = 0
-        self._open: dict[Taker, Notice | None] = {}
-        """The requests that have no reply yet, each with its latest notice."""
-        self._clients: dict[Taker, HasLeft] = {}
-        """Of those requests, and of each `attend`."""
-        dispatch = coordinator.peers.dispatch
-        dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
+        self._asked = asked
+        self._since_ms = coordinator.ports.clock.monotonic_ms()
+        self._ring = coordinator.view.ring
 
-    def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
-        """See `Transactions.attend`. The request's taker only names its client, until `open` replaces it."""
-        if not self._has_notices(request):
-            return request, reply
-        client = self._new_taker(has_left)
+    def resolve(self, failure: Failure, timeout_ms: int, reply: PutReply) -> None:
+        """The attempt has failed. Reply with what the notice, or its absence, shows of the outcome."""
+        notice, is_unknown = self.notice, failure.kind == "unknown"
+        if notice is None and is_unknown:
+            self._try_again(failure, timeout_ms, reply)
+        elif notice is None:
+            reply(failure)
+        elif notice.take is not None and (is_unknown or failure.message == KEEPS_CHANGING.message):
+            run(self._settle(notice), reply)
+        else:
+            reply(_with_data(failure, self.request, notice) if is_unknown else failure)
 
-        def close(result: PutResult | Failure) -> None:
-            del self._clients[client]
-            reply(result)
+    def _try_again(self, failure: Failure, timeout_ms: int, reply: PutReply) -> None:
+        """Nothing was taken. The next attempt has a time limit of its own, so it is the last."""
+        has_time = self._coordinator.ports.clock.monotonic_ms() < self._since_ms + timeout_ms * 2 / 3
+        if has_time and not self._asked.timeout_ms:
+            self._coordinator.put(replace(self._asked, timeout_ms=timeout_ms), reply)
+        else:
+            reply(Failure("unavailable", _NO_NOTICE, failure.missing))
 
-        return replace(request, taker=client), close
-
-    def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
-        """`asked` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
-
-        A request that is repeated here keeps its taker.
-        """
-        if asked.taker in self._open or not self._has_notices(asked):
-            return asked, reply
-        has_left = _never if asked.taker is None else self._clients.get(asked.taker)
-        if has_left is None:  # It has had its reply, so its notice will be refused.
-            return asked, reply
-        taker, clock = self._new_taker(has_left), self._coordinator.ports.clock
-        self._open[taker] = None
-        request, since_ms, ring = replace(asked, taker=taker), clock.monotonic_ms(), self._coordinator.view.ring
-
-        def close(result: PutResult | Failure) -> None:
-            notice = self._open.pop(taker)
-            del self._clients[taker]
-            if isinstance(result, PutResult) or (notice is None and result.kind != "unknown"):
-                reply(result)
-            elif notice is None and not asked.timeout_ms and clock.monotonic_ms() < since_ms + timeout_ms * 2 / 3:
-                self._coordinator.put(replace(asked, timeout_ms=timeout_ms), reply)  # Only once.
-            elif notice is None:
-                reply(Failure("unavailable", _NO_NOTICE, result.missing))
-            elif notice.take is not None and (result.kind == "unknown" or result.message == KEEPS_CHANGING.message):
-                doubt = Doubt(self._coordinator, request, notice, since_ms, ring, has_left)
-                run(self._settled(doubt, request, notice), reply)
-            else:
-                reply(_with_data(result, request, notice) if result.kind == "unknown" else result)
-
-        return request, close
-
-    def _has_notices(self, request: PutRequest) -> bool:
-        view = self._coordinator.view
-        return takes_data(request.changes) and view.level >= TAKERS_LEVEL and not view.bucket(request.bucket).serialised
-
-    def _new_taker(self, has_left: HasLeft) -> Taker:
-        self._last += 1
-        taker = Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
-        self._clients[taker] = has_left
-        return taker
-
-    def can_settle(self, request: PutRequest) -> bool:
-        """True if this node can learn the outcome of `request` without its coordinator."""
-        if request.taker not in self._open or not takes_data(request.changes):
-            return False
-        notice = self._open[request.taker]
-        return notice is None or notice.take is not None
-
-    async def _settled(self, doubt: Doubt, request: PutRequest, notice: Notice) -> PutResult | Failure:
-        self._coordinator.ports.count("takes_in_doubt")
+    async def _settle(self, notice: Notice) -> PutResult | Failure:
+        coordinator, request = self._coordinator, self.request
+        doubt = Doubt(coordinator, request, notice, self._since_ms, self._ring, self.has_left)
+        coordinator.ports.count("takes_in_doubt")
         result = await doubt.settle()
         if isinstance(result, Failure) and result.kind == "unknown":
             return _with_data(result, request, notice)  # A client that has only closed its side still reads this.
@@ -133,11 +95,79 @@ class Takers:
         log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", request.key[:128])
         return _with_data(_UNSETTLED, request, notice)
 
+
+class Takers:
+    """This node as a taker."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._last = 0
+        self._attempts: dict[Taker, _Attempt] = {}
+        """Those that have no result yet. Each has a `Taker` of its own, so a notice for an earlier one is refused."""
+        self._clients: dict[Taker, HasLeft] = {}
+        """Those that wait for a reply, by ticket."""
+        dispatch = coordinator.peers.dispatch
+        dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
+        """See `Transactions.attend`.
+
+        A request cannot carry a function to `open`. So it carries a ticket as its `taker`, for all its attempts.
+        """
+        if not self._has_notices(request):
+            return request, reply
+        ticket = self._new_taker()
+        self._clients[ticket] = has_left
+
+        def close(result: PutResult | Failure) -> None:
+            del self._clients[ticket]
+            reply(result)
+
+        return replace(request, taker=ticket), close
+
+    def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
+        """Begin an attempt: `asked` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
+
+        A request that is repeated within an attempt keeps its taker.
+        """
+        if asked.taker in self._attempts or not self._has_notices(asked):
+            return asked, reply
+        has_left = _never if asked.taker is None else self._clients.get(asked.taker)
+        if has_left is None:  # It has had its reply, so its notice will be refused.
+            return asked, reply
+        taker = self._new_taker()
+        attempt = self._attempts[taker] = _Attempt(self._coordinator, asked, taker, has_left)
+
+        def close(result: PutResult | Failure) -> None:
+            del self._attempts[taker]
+            if isinstance(result, PutResult):
+                reply(result)
+            else:
+                attempt.resolve(result, timeout_ms, reply)
+
+        return attempt.request, close
+
+    def _has_notices(self, request: PutRequest) -> bool:
+        view = self._coordinator.view
+        return takes_data(request.changes) and view.level >= TAKERS_LEVEL and not view.bucket(request.bucket).serialised
+
+    def _new_taker(self) -> Taker:
+        self._last += 1
+        return Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
+
+    def can_settle(self, request: PutRequest) -> bool:
+        """True if this node can learn the outcome of `request` without its coordinator."""
+        if request.taker not in self._attempts or not takes_data(request.changes):
+            return False
+        notice = self._attempts[request.taker].notice
+        return notice is None or notice.take is not None
+
     def note(self, taker: Taker, noticed: _Noticed, sides: Sequence[tuple[int, ...]]) -> bool:
         """False: the client has its reply or has left, so nothing may be taken."""
-        if taker not in self._open or self._clients[taker]():
+        attempt = self._attempts.get(taker)
+        if attempt is None or attempt.has_left():
             return False
-        self._open[taker] = Notice(*noticed, sides)
+        attempt.notice = Notice(*noticed, sides)
         return True
 
     def _on_notice(self, member: int, message: TakeNotice, age_ms: float) -> None:

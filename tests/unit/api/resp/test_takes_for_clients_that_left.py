@@ -20,7 +20,8 @@ def time_out(client: Session) -> None:
 
 def until_ended(cluster: Cluster, client: Session) -> None:
     cluster.run_until(lambda: not client.server.pops_in_flight, "the command ends")
-    assert not any(node.coordinator.takers._clients for node in cluster.nodes.values())
+    for node in cluster.nodes.values():
+        assert not node.coordinator.takers._clients and not node.coordinator.takers._attempts
 
 
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
