@@ -96,6 +96,11 @@ def test_a_source_that_expires_during_its_move_shows_at_a_node_with_a_slower_clo
     assert run(56_001_228, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_the_first_round_of_an_increment_can_show_the_lifetime_of_a_deleted_key() -> None:
+    assert run(71_001_919, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

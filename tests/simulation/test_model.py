@@ -394,6 +394,30 @@ def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answer
     assert not allowed("siblings", [*puts, f"2 7-20: {delete}", f"2 8-9: {one}"]), "all replicas held both"
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("delete", ["KV.DEL CTX @1 → 'OK'", "DEL → 1"])
+@pytest.mark.parametrize(
+    ("old", "new", "rows"),
+    [
+        ("INCRBY 5 → 5", "INCRBY 2 → 2", "[('{}', 'application/json', {})]"),
+        ("HINCRBY a 5 → 5", "HINCRBY a 2 → 2", "[({{'a': '{}'}}, 'hash', {})]"),
+        ("HSET a 5 → 1", "HSET a 2 → 1", "[({{'a': '{}'}}, 'hash', {})]"),
+    ],
+)
+def test_an_addition_shows_the_lifetime_of_a_concurrently_deleted_key_only_until_it_is_answered(
+    conflicts: str, delete: str, old: str, new: str, rows: str
+) -> None:
+    def shows(end: int, read: str = "14-15", value: int = 2) -> bool:
+        before = [f"1 1-2: {old}", "1 3-3: PEXPIRE 900 → 1", f"2 8-9: KV.GET @1 → {rows.format(5, 903)}"]
+        raced = [f"2 11-20: {new}", f"2 10-12: {delete}", f"2 {read}: KV.GET → {rows.format(value, end)}"]
+        return allowed(conflicts, [*before, *raced, f"3 30-31: KV.GET → {rows.format(2, 0)}"])
+
+    assert shows(903)
+    assert not shows(903, read="21-22"), "the addition was answered"
+    assert not shows(500), "the key never had this lifetime"
+    assert not shows(903, value=7), "the deleted increment does not return"
+
+
 def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_nothing() -> None:
     read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
     here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))

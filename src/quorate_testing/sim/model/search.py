@@ -23,7 +23,17 @@ from typing import Final, NamedTuple
 from quorate_testing.sim.model import commands
 from quorate_testing.sim.model.choices import Chooser, every_way
 from quorate_testing.sim.model.commands import READS, Command
-from quorate_testing.sim.model.facts import LIFETIME, NEVER, Fact, Moment, State, is_text, without_expired_keys
+from quorate_testing.sim.model.facts import (
+    CREATED,
+    KEPT,
+    LIFETIME,
+    NEVER,
+    Fact,
+    Moment,
+    State,
+    is_text,
+    without_expired_keys,
+)
 from quorate_testing.sim.model.key import Key, Step
 
 STEPS_MAX: Final = 4_000
@@ -40,6 +50,8 @@ NO_TOTALS: Final = commands.Error("ERR no totals")
 """The refusal of a context that could not carry the totals of a large collection's counters."""
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
+_ADDITIONS: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
+"""Their coordinator may write before it has read the other replicas."""
 _REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
 """COPY and RENAME write a string with an ordinary put."""
@@ -384,6 +396,7 @@ class _Search:
                 Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
             for state in states:
                 stages = () if state is None else self._stages(number, state, common, recent)
+                stages = self._with_missed_lifetimes(number, stages, common, recent)
                 after = (*recent, *((number, one) for one in stages))
                 if self._extend(done | 1 << number, common, after, round if serial else None):
                     return True
@@ -427,6 +440,30 @@ class _Search:
         held = [{fact for fact in missed if fact.write == write} for write in writes]
         partly = [State(added, first | facts) for facts in held] if len(held) > 1 and operation.writes_first else []
         return (State(added, first), *partly, *stages)
+
+    def _with_missed_lifetimes(
+        self, number: int, stages: tuple[State, ...], common: State, recent: _Recent
+    ) -> tuple[State, ...]:
+        """An addition that recreates a key may learn of the concurrent removal only from the replicas. Its first step
+        then keeps the lifetime of the removed key, and its second step drops that before the reply."""
+        operation = self._history[number]
+        (name, key, *_), *more = operation.commands
+        if not stages or more or operation.decided or name not in _ADDITIONS:
+            return stages
+        state, write = stages[-1], number * COMMANDS_MAX
+        added = {fact for fact in state.facts if fact.write == write}
+        new = [fact for fact in added if fact.type == LIFETIME and fact.value.rank == CREATED]
+        if not new or new[0].value.origin != write:
+            return stages
+        known = {fact for other, one in recent if self._before[number] >> other & 1 for fact in one.removed}
+        missed = {fact for _, one in recent for fact in one.removed & state.removed} - known - common.removed
+        kept = [
+            new[0]._replace(value=fact.value._replace(rank=KEPT, bound=False))
+            for fact in sorted(missed, key=lambda fact: fact[:4])
+            if (fact.key, fact.type) == (key, LIFETIME) and fact.value.own
+        ]
+        firsts = [State(frozenset({*added, lifetime} - {*new})) for lifetime in dict.fromkeys(kept)]
+        return (*firsts, *stages[:-1], state._replace(removed=state.removed.union(kept)))
 
     def _ready(self, done: int) -> list[int]:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
