@@ -45,6 +45,7 @@ CONSTANTS: Final = (
     "quorate/core/changes.py",
     "quorate/core/databases.py",
     "quorate/core/feature_level.py",
+    "quorate/core/hyperloglog.py",
     "quorate/core/membership/silence.py",
     "quorate/core/messages.py",
     "quorate/core/pages/merge.py",

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
 from quorate.core.messages import Message
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key
@@ -68,3 +69,55 @@ def test_emptying_the_next_generation_spares_an_expired_string(conflicts: str, c
     apart(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
     found = [cluster.call(cluster.second, on_key(number, "GET @")) for number in range(len(writes))]
     assert found == [b"50" if change == "PERSIST @" else None] * len(writes)
+
+
+def test_a_late_extension_and_many_short_lifetimes() -> None:
+    cluster = Regions()
+    cluster.call(EU, "INCRBY b:k 500; wait 1000; PEXPIRE b:k 1000; wait 970")
+    cluster.between_regions_ms = 2_500
+    assert cluster.call(EU, "PERSIST b:k; wait 30") == 1
+    cluster.between_regions_ms = DELAY_MS
+    assert cluster.call(US, "EXISTS b:k") == 0
+    cluster.call(US, "INCR b:k; PEXPIRE b:k 5; wait 8; " * 90 + "INCR b:k; wait 8000")
+    assert [cluster.call(node, "GET b:k") for node in (EU, US)] == [b"591"] * 2
+
+
+@pytest.mark.parametrize("count", [5, 200])
+@pytest.mark.parametrize(
+    ("creation", "replacement", "read", "value"),
+    [
+        ("HSET @ f 1", "HSET @ f 2", "HGET @ f", b"2"),
+        ("HINCRBY @ f 1", "HSET @ f 2", "HGET @ f", b"2"),
+        ("SADD @ f", "SADD @ f", "SISMEMBER @ f", 1),
+        ("ZINCRBY @ 1 f", "ZADD @ 2 f", "ZSCORE @ f", b"2"),
+    ],
+)
+def test_a_member_outlives_the_generation_that_replaced_it(
+    count: int, creation: str, replacement: str, read: str, value: Any
+) -> None:
+    def others(number: int) -> str:
+        name, *words = replacement.replace(" @", "").split()
+        return f"{name} @ " + " ".join([" ".join(words).replace("f", f"m{number}-{at}") for at in range(count)])
+
+    later = [
+        f"{others(number)}; PEXPIRE @ 5; wait {20_000 // (1 + 200 // count)}" for number in range(1, 4 + 200 // count)
+    ]
+    lines = [f"{others(0)}; PEXPIRE @ 5; wait 10; {replacement}; PEXPIRE @ 5; wait 10", *later, others(99)]
+    cluster = Cluster()
+    apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", "; ".join(lines))], wait_ms=2_500)
+    assert cluster.call(cluster.first, on_key(0, read)) == value
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_expects_late_writes_after_a_partition_in_which_it_wrote_nothing(restarts: bool) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "SADD b:{k} a")
+    cluster.part(cluster.first, cluster.fallback)
+    peers = cluster.nodes[cluster.first].peers
+    peers._unusable_ms -= EXPIRED_KEPT_MS
+    if restarts:
+        cluster.kill(cluster.first)
+        cluster.boot(cluster.first)
+    cluster.heal()
+    cluster.world.run(2_000)
+    assert cluster.nodes[cluster.first].peers.apart_since_ms((cluster.second,), EXPIRED_KEPT_MS)

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.core.causality.dotted_version_vectors import latest_of, name_of_operation, names_operation
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.core.messages import Message
 from quorate.core.record import Sibling
 from tests.unit.exchange_cluster import stored_key
@@ -47,7 +49,8 @@ class SlowLinks(Cluster):
 
     def begin(self, node: int, line: str) -> Session:
         session = Session(server=RespServer(self.nodes[node], self.ports[node], self.ports[node]))
-        session.connection.data_received(command(*line.split()))
+        stamp = f"1000@{self.world.now_ms:.0f}"
+        session.connection.data_received(command(*line.replace("MARKED", f"TIMEOUT {stamp}:1002").split()))
         self.world.run(3)
         return session
 
@@ -131,12 +134,10 @@ def test_a_hidden_second_round_counts_as_replaced_for_a_repeat() -> None:
 
 
 @pytest.mark.parametrize(("level", "count"), [(5, 0), (6, 1)])
-def test_only_second_rounds_at_level_6_store_a_name(level: int, count: int) -> None:
+def test_only_level_6_stores_names_of_operations(level: int, count: int) -> None:
     cluster = SlowLinks("siblings", level)
     setter = cross_an_append(cluster)
-    assert len([one for one in stored(cluster, setter) if one.first_round]) == count
-    cluster.call(setter, "KV.PUT b:{k} w OP 8")
-    assert [one.deleted for one in stored(cluster, setter)] == [()]
+    assert len({name for one in stored(cluster, setter) for name in one.ended if names_operation(name)}) == count
 
 
 class Race:
@@ -168,11 +169,11 @@ class Race:
             self.step()
         return replies[0]
 
-    def run(self, put: str, write: str) -> bool:
+    def run(self, put: str, write: str, rival: str = "SET b:{k} uu") -> bool:
         """True if `write` has replaced `v` after reading it."""
         cluster = self.cluster
         cluster.waiting = {link: [] for link in self.speeds}
-        sessions = [self.begin(self.setter, put), self.begin(self.other, "SET b:{k} uu")]
+        sessions = [self.begin(self.setter, put), self.begin(self.other, rival)]
         for _ in range(len(cluster.waiting[self.setter, self.editor])):
             self.pass_on((self.setter, self.editor))
         context, rows = self.reply(self.begin(self.editor, "KV.GET b:{k} R 1")) or (b"", [])
@@ -198,3 +199,60 @@ def test_a_put_with_an_operation_id_returns_in_no_order_of_messages(conflicts: s
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run("KV.PUT b:{k} v OP 7", write)]
     assert read and [race.key for race in read if b"v" in race.values()] == []
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("mark", ["", " MARKED"])
+@pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
+def test_a_retry_at_another_node_returns_in_no_order_of_messages(conflicts: str, mark: str, write: str) -> None:
+    cluster = SlowLinks(conflicts)
+    races = [Race(cluster, seed) for seed in range(SEEDS)]
+    read = [race for race in races if race.run(PUTS[1], write, PUTS[1] + mark)]
+    assert read and [race.key for race in read if b"v" in race.values()] == []
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("first", "write", "value"),
+    [
+        ("KV.PUT b:{k} v OP 7", "APPEND b:{k} +", b"v+"),
+        ("KV.PUT b:{k} v OP 7", "KV.PUT b:{k} new CTX @", b"new"),
+        ("KV.DEL b:{k} OP 7", "APPEND b:{k} +", b"+"),
+    ],
+)
+def test_a_retry_across_a_partition_leaves_a_write_that_has_read_it(
+    conflicts: str, first: str, write: str, value: bytes
+) -> None:
+    cluster = SlowLinks(conflicts)
+    cluster.call(cluster.first, "SET b:{k} old")
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.second, first)
+    context, _ = cluster.read(cluster.second)
+    assert not isinstance(cluster.call(cluster.second, write.replace("@", context)), Exception)
+    retry = cluster.begin(cluster.first, f"{first} MARKED")
+    cluster.world.run(1_000)
+    assert not isinstance(retry.replies()[0], Exception)
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert cluster.read(cluster.second)[1] == [value]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_context_ends_a_retry_at_a_node_that_never_had_the_value(conflicts: str) -> None:
+    cluster = SlowLinks(conflicts)
+    editor, other, setter = cluster.preference_list(b"{k}")[0]
+    cluster.waiting = {link: [] for link in permutations(cluster.nodes, 2)}
+    cluster.begin(setter, "KV.PUT b:{k} v OP 7")
+    context = cluster.call(setter, "KV.GET b:{k} R 1")[0].decode()
+    cluster.call(editor, f"KV.PUT b:{{k}} new CTX {context} W 1")
+    cluster.call(other, "KV.PUT b:{k} v OP 7 W 1")
+    for link in list(cluster.waiting):
+        cluster.deliver(*link)
+    cluster.world.run(3_000)
+    assert [cluster.read(node)[1] for node in cluster.nodes] == [[b"new"]] * 4
+
+
+def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() -> None:
+    retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
+    assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
+    assert latest_of(read) == read[-ENDED_MAX:]

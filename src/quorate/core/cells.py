@@ -23,6 +23,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final
 
+from quorate.core.hyperloglog import REGISTERS
 from quorate.core.numbers import number_of, text_of, total
 from quorate.core.record_types import Cell, Cells, CellValue, MarkedSum, Sibling, StoredValue, Sum
 
@@ -37,7 +38,7 @@ COUNTER: Final = b"c"
 """What was added to a string: one cell."""
 HASH: Final = b"h"
 HYPERLOGLOG: Final = b"l"
-"""One cell, whose value is read as the greatest of each byte."""
+"""One name, whose cells are read as the greatest of each register. A log may follow the registers (`core.sketches`)."""
 LIST: Final = b"p"
 """Only in buckets without conflicts. The names are the places of the elements."""
 LIST_MIDDLE: Final = 1 << 63
@@ -152,10 +153,10 @@ def value_of(cells: Sequence[Cell]) -> CellValue:
     """
     first = cells[0]
     kind, value = first.name[:1], first.value
+    if kind == HYPERLOGLOG:
+        return greatest_bytes([cell.value[:REGISTERS] for cell in cells if isinstance(cell.value, bytes)])
     if len(cells) == 1 and (value is None or isinstance(value, bytes)):
         return score_in(value) if kind == SORTED_SET else value
-    if kind == HYPERLOGLOG:
-        return greatest_bytes([cell.value for cell in cells if isinstance(cell.value, bytes)])
     assigned = [cell for cell in cells if cell.value is None or isinstance(cell.value, bytes)]
     sums = amounts_in(cells)
     base = max(assigned, key=_time_and_dot).value if assigned else None

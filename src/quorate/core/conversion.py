@@ -67,4 +67,4 @@ def _inheriting(live: list[Sibling], dropped: list[Sibling]) -> Sibling:
     heir, standing = live[-1], {0, *[sibling.operation for sibling in live]}
     inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation)]
     ended = dict.fromkeys([*heir.ended, *[one for one in inherited if one not in standing]])
-    return replace(heir, ended=tuple(ended)[:ENDED_MAX])
+    return replace(heir, ended=tuple(ended)[: max(ENDED_MAX, len(heir.ended))])

@@ -83,6 +83,8 @@ SIBLINGS_MAX: Final = 100
 """A client's put that would leave more siblings than this is refused; sync never is."""
 ENDED_MAX: Final = 16
 """How many operations an event remembers to have put an end to: the latest."""
+READ_OPERATIONS_MIN: Final = 4
+"""How many names of operations that it has read it keeps even if `ENDED_MAX` is reached."""
 REGISTER_OPERATIONS_MAX: Final = 64
 """How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 

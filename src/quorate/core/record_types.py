@@ -18,6 +18,7 @@ from quorate.core.limits import (
     CONTENT_TYPE_BYTES_MAX,
     CONTEXT_ENTRIES_MAX,
     ENDED_MAX,
+    READ_OPERATIONS_MIN,
     REGISTER_OPERATIONS_MAX,
 )
 from quorate.core.ranges import COUNT_MAX, Amount, Body, Bucket, Count, Hash, Key, Number, WaitMs
@@ -34,7 +35,7 @@ Dot = tuple[Actor, Counter]
 VersionVector = dict[Actor, Counter]
 """A version vector: how many events of each actor are known. One entry per actor, never per client."""
 
-Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX)]
+Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERATIONS_MIN)]
 """Clients' operation ids."""
 
 VALUE: Final = 0
@@ -74,20 +75,12 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of a delete: the operations that had written what it has replaced itself. A retry may be under way.
 
     A value holds its `origin` here, and from feature level 4 a stamp after it (`core.causality.origins`), because a
-    further field would change the encoding of every record. A value without an origin may hold its `first_round`."""
+    further field would change the encoding of every record."""
 
     @property
     def origin(self) -> tuple[int, ...]:
         """Whose lifetime this value has kept (`core.causality.origins`). Empty: it began a lifetime of its own."""
-        return () if self.kind == TOMBSTONE or len(self.deleted) < 2 else self.deleted[:2]
-
-    @property
-    def first_round(self) -> int:
-        """Of a later event of a put with an operation id: the name of its first dot (`core.quorum.second_round`).
-
-        0: it has none. Unlike `ended`, it does not pass on to the write that replaces the value.
-        """
-        return self.deleted[0] if len(self.deleted) == 1 and self.kind != TOMBSTONE else 0
+        return () if self.kind == TOMBSTONE else self.deleted[:2]
 
     @property
     def dot(self) -> Dot:
@@ -341,7 +334,9 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How much of each partial sum it has seen: a put with this context resets that much (`core.sums`)."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
     """The actors of the siblings that it has seen. The other events in `clock` had been replaced, so it does not cover
-    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field."""
+    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field, and the next."""
+    operations: Operations = ()
+    """The operation ids of those siblings. A write with this context also ends their other attempts."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

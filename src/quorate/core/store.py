@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from quorate.core.bucket_sizes import SizesPage, SizesRequest
 from quorate.core.buckets import TTL_S_MAX, BucketProperties
 from quorate.core.causality.dotted_version_vectors import (
+    client_context,
     context_after,
     context_of,
     kind_of,
@@ -206,12 +207,14 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
         return own_expiry_ms(value.kind, value.expiry_ms)
 
 
-def got(record: Record | None, name: int, now_ms: int) -> GetResult:
-    """What readers see of `record`. `name`: the key's hash."""
+def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
+    """What readers see of `record`. `name`: the key's hash. `shows`: the context is to have `Context.shown`."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.cells:
-        return GetResult(context_of(record, name), live_siblings(record, now_ms))
+        return GetResult(
+            client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
+        )
     found = generation_of(record, now_ms)
     marks = counting_marks(record.cells, found.since)
     cells = without_marked(found.cells, marks)
@@ -220,17 +223,20 @@ def got(record: Record | None, name: int, now_ms: int) -> GetResult:
         collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
         if collection.is_paged:
             collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
-        return GetResult(context_with_totals(record, name), [], collection)
+        return GetResult(context_with_totals(record, name, shows), [], collection)
     siblings = with_counter(found.siblings, cells)
     if found.since or siblings is not found.siblings or found.expiry_ms:
         siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
-    return GetResult(context_with_totals(record, name), siblings)
+    return GetResult(context_with_totals(record, name, shows), siblings)
 
 
-def context_with_totals(record: Record, name: int) -> Context:
+def context_with_totals(record: Record, name: int, shows: bool) -> Context:
     """The context of `record`, with what it holds of partial sums (`core.sums`)."""
-    context, marks = context_of(record, name), totals_in(record.cells)
-    return Context(context.clock, context.time, name, context.ended, marks) if marks else context
+    marks = totals_in(record.cells)
+    if record.cells and not record.siblings:
+        return Context(record.clock, latest_time(record.cells), name, (), marks, () if shows else None)
+    context = replace(context_of(record, name), marks=marks)
+    return with_shown(context, record.siblings) if shows else context
 
 
 def written_context(record: Record | None, name: int) -> Context:
@@ -238,7 +244,7 @@ def written_context(record: Record | None, name: int) -> Context:
     if record is None:
         return context_of(record, name)
     is_counter = bool(record.cells) and record.cells[-1].name <= COUNTER
-    return with_shown(context_with_totals(record, name) if is_counter else context_of(record, name), record.siblings)
+    return context_with_totals(record, name, True) if is_counter else client_context(record, name)
 
 
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:

@@ -5,6 +5,8 @@ it last saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the cells that 
 run before it hears of the reset, and its new cell holds the whole total again. So the reset leaves a *mark* that says
 how much of the run it has seen, and readers subtract the latest mark of each run.
 
+A HyperLogLog's sketch is a run too (`core.sketches`). Its marks have no amount.
+
 A command that sets a lifetime leaves *checkpoints*: marks that count only when what they have seen has expired.
 
 Marks are cells, so they merge like all others. Their number is bounded:
@@ -35,12 +37,14 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import descends, end_of_block
-from quorate.core.cells import COUNTER, EXPIRY, HASH, MARK, SORTED_SET, amount_in, cells_of
+from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, MARK, SORTED_SET, amount_in, cells_of
 from quorate.core.errors import CallerError
+from quorate.core.hyperloglog import REGISTERS
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.marked_sums import rest_of
 from quorate.core.pages.layout import are_paged
 from quorate.core.record_types import PARTIAL, Actor, Cell, Cells, Context, Dot, Mark, MarkedSum, Paged, Record, Sum
+from quorate.core.sketches import has_log, sketch_in
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
@@ -68,9 +72,14 @@ _MARK_NAME: Final = Struct(">QQQ?")
 
 
 def run_of(cell: Cell) -> Run:
-    """The run of a partial sum."""
+    """The run of a partial sum or a sketch."""
     value = cell.value
-    return (cell.name, cell.actor, value.run if isinstance(value, Sum) else 0)
+    return (cell.name, cell.actor, value.run if isinstance(value, Sum) else sketch_in(cell).run if has_log(cell) else 0)
+
+
+def is_run(cell: Cell) -> bool:
+    """False if `cell` was assigned."""
+    return _total_in(cell) is not None
 
 
 def mark_cells(cells: Cells) -> Cells:
@@ -98,6 +107,8 @@ def marks_for(cells: Iterable[Cell], reset: bool = True) -> list[Mark]:
 def _total_in(cell: Cell) -> int | float | None:
     """All that the run of a sum has added, whatever was reset. None: `cell` was assigned."""
     value = cell.value
+    if isinstance(value, bytes):
+        return 0 if len(value) > REGISTERS and has_log(cell) else None
     return value.total if type(value) is MarkedSum else amount_in(value)
 
 
@@ -136,7 +147,9 @@ def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
     return tuple(result)
 
 
-def _rest(cell: Cell, amount: int | float, mark: Mark) -> Sum:
+def _rest(cell: Cell, amount: int | float, mark: Mark) -> Sum | bytes:
+    if cell.name == HYPERLOGLOG:
+        return sketch_in(cell).after_reset(mark.time).encoded()
     value, rest = cell.value, rest_of(amount, mark.amount)
     if isinstance(value, MarkedSum) and value.reset > mark.counter:
         return MarkedSum(value.run, value.amount, rest, value.reset)
@@ -255,6 +268,18 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
     return False
 
 
+def outgrows_log(record: Record, seen: Context) -> bool:
+    """True if a sketch has grown since the read `seen`, and its log no longer tells by what."""
+    read = {(mark.name, mark.actor, mark.run): mark for mark in seen.marks if mark.name == HYPERLOGLOG}
+    resets = counting_marks(record.cells, 0) if read else {}
+    for cell in filter(has_log, cells_of(record.cells, HYPERLOGLOG) if read else ()):
+        mark, reset = read.get(run_of(cell)), resets.get(run_of(cell))
+        is_new = mark is not None and (reset is None or reset.counter < mark.counter)
+        if is_new and mark is not None and mark.time < sketch_in(cell).logged_after:
+            return True
+    return False
+
+
 def _name_of(mark: Mark, reset: bool) -> bytes:
     return MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
 
@@ -270,7 +295,7 @@ def _keep(kept: dict[bytes, Cell], cell: Cell, mark: Mark, values: Cells, writer
 def _last_time(mark: Mark, values: Cells) -> int:
     """The time of the last increment of the run; -1: the run is not among `values`."""
     for cell in cells_of(values, mark.name):
-        if amount_in(cell.value) is not None and run_of(cell) == (mark.name, mark.actor, mark.run):
+        if is_run(cell) and run_of(cell) == (mark.name, mark.actor, mark.run):
             return cell.time
     return -1
 

@@ -128,6 +128,8 @@ class Node:
         self.peers = peers = Peers(ports, fence, view)
         self.load = load = Load(ports, peers)
         self.storage = storage = Storage(ports, fence, view, load.background, self.on_disk_failed)
+        if not storage.began_empty:
+            peers.on_restarted()
         self.filling = filling = Filling(ports, view, peers, storage)
         self.on_message: Callable[[int, messages.Message, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""

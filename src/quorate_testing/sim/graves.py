@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.core.causality.dotted_version_vectors import live_siblings, winner
+from quorate.core.causality.dotted_version_vectors import live_siblings, name_of_operation, winner
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.keyspace import split_storage_key
 from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
@@ -33,7 +33,7 @@ def dead_since_ms(sibling: Sibling) -> int:
 
 def _names(sibling: Sibling) -> tuple[int, int]:
     """Those by which another write can end it."""
-    return sibling.operation, sibling.first_round
+    return sibling.operation, name_of_operation(sibling.operation) if sibling.operation else 0
 
 
 def _as_read(record: Record) -> list[Sibling]:

@@ -43,17 +43,17 @@ from quorate.core.record_types import (
     Sibling,
     StoredValue,
 )
-from quorate.core.sums import Run, counting_marks, mark_cells, marks_after, marks_for, without_marked
+from quorate.core.sums import Run, counting_marks, is_run, mark_cells, marks_after, marks_for, without_marked
 
 EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
 longer lifetime to arrive."""
 SUPERSEDED_KEPT_MS: Final = 10_000
 """The same for a generation whose successor has expired too. It is the time limit of a write to another region."""
+NOTICED_WITHIN_MS: Final = 3_000
+"""The time in which a node notices that a replica in its region is cut off."""
 BOUNDARIES_MAX: Final = 16
-BOUNDARY_GAP_MS: Final = 64
-"""A key has at most one boundary in each such interval, and generations go with their boundary. So a key that expires
-very often keeps only those of the last second."""
+"""They are spread over `Rules.under_way_ms`, and generations go with their boundary."""
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is kept only briefly."""
@@ -71,6 +71,7 @@ class Rules:
         "last_write_wins",
         "level",
         "linear",
+        "lost_contact_ms",
         "seen_changes",
         "ttl_ms",
     )
@@ -89,7 +90,14 @@ class Rules:
         """The key has replicas there, so an acknowledged change of its lifetime may still be under way."""
         self.contact_changed_ms = 0
         """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
+        self.lost_contact_ms = 0
+        """When it last lost contact with one."""
         self.seen_changes: SeenChanges = none_seen
+
+    @property
+    def under_way_ms(self) -> int:
+        """How long after another node's write this one has either received it, or lost contact with a replica."""
+        return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
 
     def in_touch_ms(self, now_ms: int) -> int | None:
         """For how long all replicas have been reachable. None: one may be cut off."""
@@ -173,11 +181,17 @@ class CellEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def note_edit_of(self, strings: list[Sibling]) -> None:
-        """A second round of their puts must not bring them back over the edit."""
-        self.taken += unfinished_puts(strings, self.now_ms, self._rules.last_write_wins)
+        """A second round or a retry of their puts, or of a delete before them, must not undo the edit."""
+        read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
+        self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins, self.level)
 
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)
+
+    def horizon(self) -> tuple[int, int]:
+        """How late a concurrent reset can arrive, as `core.sketches.Writer` takes it."""
+        rules = self._rules
+        return rules.under_way_ms, max(rules.apart_since_ms, rules.lost_contact_ms) if rules.apart_since_ms else 0
 
     def expiry_after_write(self) -> int:
         """The key's own, or else the bucket's `ttl` from now."""
@@ -192,6 +206,8 @@ class CellEvent:
         self.expiry_ms = self.expiry_after_write()
         self.keeps_from = keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
+        if self.reset_names and self._rules.apart_since_ms and (copies := self._copies_for_replaced(cells, keeps_from)):
+            expired, counter = tuple(sorted(expired + copies, key=place_of)), self.counter + 2
         spared = [] if lives or expired else self.expired_strings()
         if string is not None:
             siblings = self._siblings_with(string)
@@ -293,9 +309,13 @@ class CellEvent:
         found: list[Cell] = []
         cells = [cell for cell in lifetime_cells(self._record.cells) if cell.time < before and is_boundary(cell)]
         for cell in sorted(cells, key=_time):
-            if not found or _interval_of(found[-1].time) < _interval_of(cell.time):
+            if not found or self._interval_of(found[-1].time) < self._interval_of(cell.time):
                 found.append(cell)
         return found
+
+    def _interval_of(self, time: int) -> int:
+        """A key has at most one boundary in each."""
+        return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
         """Has a generation ended that an unreachable replica cannot know, beside too many older cells?"""
@@ -321,7 +341,7 @@ class CellEvent:
         kept = [cell for cell in held if cell.time > keeps_from and not begin < cell.time <= end]
         if found.lives or keeps_from >= previous or (self._rules.apart_since_ms and not self._has_piled_up()):
             return kept
-        is_due = not kept or _interval_of(kept[-1].time) < _interval_of(previous)
+        is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(cell.time < previous for cell in found.expired):
             # The event's own cell `LATEST` has its first number.
             kept.append(Cell(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
@@ -333,6 +353,19 @@ class CellEvent:
         begin, end = self.gap = self._gap()
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
         return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
+
+    def _copies_for_replaced(self, cells: Cells, keeps_from: int) -> Cells:
+        """The new values of expired cells that the event has assigned, as old as those were.
+
+        Their generation may stay for an unreachable replica while this one goes (`_gap`). It must not lack them then.
+        """
+        copies = []
+        for name in sorted(self.reset_names):
+            times = [cell.time for cell in cells_of(self.found.expired, name) if cell.time >= keeps_from]
+            for new in cells_of(cells, name) if times else ():
+                if new.dot == (self.actor, self.counter) and not is_run(new):
+                    copies.append(Cell(name, self.actor, self.counter + 2, min(times), new.value))
+        return tuple(copies)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:
         """The strings and tombstones that stay, with the lifetime that the key has now."""
@@ -411,10 +444,6 @@ class CellEvent:
             new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
         dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
         return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, in_touch_ms)
-
-
-def _interval_of(time: int) -> int:
-    return (time >> LOGICAL_BITS) // BOUNDARY_GAP_MS
 
 
 def _expiry_in(cell: Cell) -> int:

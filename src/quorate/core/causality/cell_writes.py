@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.core import cells as read
-from quorate.core import rescoring, seen
+from quorate.core import rescoring, seen, sketches
 from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent, Rules
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import as_blind, name_of_put
@@ -48,6 +48,7 @@ from quorate.core.changes import (
 )
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import holds_values
+from quorate.core.hyperloglog import REGISTERS
 from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
 from quorate.core.numbers import amount_of, number_of, refuse_overflow, text_of, total
@@ -66,7 +67,7 @@ from quorate.core.record_types import (
     StoredValue,
     Sum,
 )
-from quorate.core.sums import marks_for, run_of, without_marked
+from quorate.core.sums import is_run, marks_for, run_of, without_marked
 
 _name: Final = attrgetter("name")
 _CELL_BYTES: Final = 40
@@ -446,20 +447,25 @@ class CellWrite:
         refuse_overflow(result)
         return result
 
-    def _raise(self, name: bytes, cells: list[Cell], value: CellValue) -> int:
-        assert isinstance(value, bytes)
-        before = read.value_of(cells) if cells else None
-        own = [cell.value for cell in cells if cell.actor == self._actor and isinstance(cell.value, bytes)]
-        after = read.greatest_bytes([*own, value])
-        if before is not None:
-            assert isinstance(before, bytes)
-            if read.greatest_bytes([before, after]) == before:
-                # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
-                self.changed |= self.event.expiry_after_write() != self.event.expiry_ms
-                return 0
-        self._written[name] = [*(cell for cell in cells if cell.actor != self._actor), self.event.cell(name, after)]
+    def _raise(self, name: bytes, cells: list[Cell], registers: CellValue) -> int:
+        assert isinstance(registers, bytes)
+        event, counted = self.event, self._counted(cells)
+        raises = not counted or not sketches.includes(counted, registers)
+        own = [cell for cell in counted if cell.actor == self._actor]
+        if event.merges and event.level >= sketches.LOGS_LEVEL and len(registers) == REGISTERS:
+            after = sketches.Writer(event.cell(name, registers), event.now_ms, *event.horizon()).add(own, raises)
+        else:
+            after = [event.cell(name, sketches.union(own, registers))] if raises else None
+        if after is None:
+            # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
+            self.changed |= event.expiry_after_write() != event.expiry_ms
+            return 0
+        self._last_counter = max(self._last_counter, after[-1].counter)
+        # Cells that stay keep their stored form, without the effect of marks.
+        staying = [cell.dot for cell in after[:-1]]
+        self._written[name] = [*[one for one in cells if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
-        return 1
+        return int(raises)
 
     def _clear(self) -> int:
         had = bool(self._siblings) or bool(self._now())
@@ -535,7 +541,7 @@ class CellWrite:
 
     def _marks_of_continued(self, name: bytes, cells: list[Cell], context: Context) -> list[Mark]:
         """Marks for the runs among `cells` that have grown since they were read."""
-        runs = [run_of(cell) for cell in cells if read.amount_in(cell.value) is not None]
+        runs = [run_of(cell) for cell in cells if is_run(cell)]
         marks = []
         for mark in context.marks:
             run = (name, mark.actor, mark.run)

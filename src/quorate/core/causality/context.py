@@ -9,7 +9,8 @@ also overwrite it.
 Invariants: a token is bounded before anything is decoded; every context that `encode_context` makes, `decode_context`
 accepts; a decoded context is within the ranges of its type. A clock
 with too many entries for a token loses its oldest epochs: a put with it then sees less than its writer did, which may
-leave a sibling and cannot lose a write. The same holds for the actors of `Context.shown` that do not fit.
+leave a sibling and cannot lose a write. The same holds for the actors of `Context.shown` and the operation ids that do
+not fit.
 
 Rejected: naming the context by a digest and keeping it on the node, because any node must accept any context, also
 after a restart. Refusing to encode a large clock, because its key could not be read any more.
@@ -21,17 +22,20 @@ from binascii import a2b_base64, b2a_base64
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 from xxhash import xxh32_digest
 
 from quorate.core.causality.actor import epoch_of
 from quorate.core.errors import CallerError
-from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX
+from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
 from quorate.core.old_formats.events import is_format_1, renumbered_context
 from quorate.core.record import EMPTY_CONTEXT, Actor, Context, in_order
 from quorate.core.record_types import PARTIAL
 
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
+_ROOMY_ENTRIES_MAX: Final = 300
+"""A larger clock may leave no room for `Context.operations`."""
 _TO_URL: Final = bytes.maketrans(b"+/", b"-_")
 _FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
 
@@ -53,16 +57,18 @@ def context_token(context: Context) -> bytes:
     clock = context.clock
     if not clock and not context.key_hash:
         return b""
-    if len(clock) > CONTEXT_ENTRIES_MAX or not in_order(clock):
+    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock):
         context = _canonical(context)
         clock = context.clock
-    shown = context.shown
-    if shown is None:
-        fields = _encode((clock, context.time, context.key_hash, context.ended))
-    else:
-        if len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
-            shown = shown[: CONTEXT_ENTRIES_MAX - len(clock)]
+    shown, operations = context.shown, context.operations
+    if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
+        shown = shown[: CONTEXT_ENTRIES_MAX - len(clock)]
+    if operations:
+        fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations))
+    elif shown is not None:
         fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown))
+    else:
+        fields = _encode((clock, context.time, context.key_hash, context.ended))
     payload = _VERSION + (_with_marks(context, shown, fields) if context.marks else fields)
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
@@ -97,9 +103,9 @@ def decode_context(token: str | bytes) -> Context:
 def _with_marks(context: Context, shown: tuple[Actor, ...] | None, without: bytes) -> bytes:
     """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
+    rest: tuple[object, ...] = (shown, context.operations) if context.operations else () if shown is None else (shown,)
     while True:
-        fields = (context.clock, context.time, context.key_hash, context.ended, marks)
-        encoded = _encode(fields) if shown is None else _encode((*fields, shown))
+        encoded = _encode((context.clock, context.time, context.key_hash, context.ended, marks, *rest))
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
             return encoded
         if marks == [PARTIAL]:
@@ -119,4 +125,6 @@ def _canonical(context: Context) -> Context:
     if len(actors) > CONTEXT_ENTRIES_MAX:
         actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])
     clock = {actor: context.clock[actor] for actor in actors}
-    return Context(clock, context.time, context.key_hash, context.ended, context.marks, context.shown)
+    if len(clock) > _ROOMY_ENTRIES_MAX:
+        return replace(context, clock=clock, ended=context.ended[-ENDED_MAX:], operations=())
+    return replace(context, clock=clock)

@@ -41,7 +41,13 @@ from quorate.core.causality.origins import (
 )
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.cells import latest_time
-from quorate.core.limits import CLOCK_SKEW_MAX_MS, CONTEXT_ENTRIES_MAX, ENDED_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.core.limits import (
+    CLOCK_SKEW_MAX_MS,
+    CONTEXT_ENTRIES_MAX,
+    ENDED_MAX,
+    READ_OPERATIONS_MIN,
+    REQUEST_TIMEOUT_MAX_MS,
+)
 from quorate.core.old_formats.aliases import alias_of
 from quorate.core.record import (
     BY_BUCKET,
@@ -61,11 +67,12 @@ from quorate.core.record_types import BLIND
 
 NAMED_PUTS_LEVEL: Final = 3
 """The feature level from which takers and second rounds use `name_of_put`."""
-FIRST_ROUNDS_LEVEL: Final = 6
-"""The feature level from which values store `Sibling.first_round`."""
+NAMED_OPERATIONS_LEVEL: Final = 6
+"""The feature level from which writes store `name_of_operation`."""
 _COUNTS_BY_EXPIRY_LEVEL: Final = 3
 _NAME_BITS: Final = 40
-_NAME_PREFIX: Final = 0x7A11ED
+_DOT_PREFIX: Final = 0x7A11ED
+_OPERATION_PREFIX: Final = 0x7A11EE
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -100,7 +107,7 @@ def _sync_with_cells(left: Record, right: Record) -> Record:
 
 def _any_origin(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
-        if len(sibling.deleted) > 1 and sibling.kind != TOMBSTONE:
+        if sibling.deleted and sibling.kind != TOMBSTONE:
             return True
     return False
 
@@ -223,13 +230,16 @@ def update(
 
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
-    """As many of these operations as an event remembers, each once. Ids of clients are kept first: their attempts can
-    arrive much later than a second round."""
+    """As many of these operations as an event remembers, each once. Ids of clients are kept first: the attempts of a
+    write that was retried can arrive much later than the writes that derived names stand for."""
     once = tuple(dict.fromkeys(ended))
-    if len(once) > ENDED_MAX:
-        dropped = [one for one in once if is_derived(one)][: len(once) - ENDED_MAX]
-        once = tuple([one for one in once if one not in dropped])
-    return once[-ENDED_MAX:]
+    if len(once) <= ENDED_MAX:
+        return once
+    derived = [one for one in once if is_derived(one)]
+    spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
+    dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
+    others = [one for one in once if one not in dropped and one not in spared][-ENDED_MAX:]
+    return tuple([one for one in once if one in others or one in spared])
 
 
 def name_of_put(sibling: Sibling) -> int:
@@ -243,33 +253,30 @@ def name_of_put(sibling: Sibling) -> int:
 
 def name_of_dot(actor: Actor, counter: int) -> int:
     digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
-    return _NAME_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+    return _DOT_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
 
 
-def with_first_round(event: Sibling, level: int) -> Sibling:
-    """`event`, which is about to get a new dot, with the name by which edits know it (`unfinished_puts`).
-
-    A put without an operation id has that name as its id.
-    """
-    if level < FIRST_ROUNDS_LEVEL or event.kind == TOMBSTONE or event.deleted or is_derived(event.operation):
-        return event
-    return replace(event, deleted=(name_of_dot(event.actor, event.counter),))
+def name_of_operation(operation: int) -> int:
+    """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
+    return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
-def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names of those values whose puts may still have a second round, for a write that builds on them.
+def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool, level: int) -> list[int]:
+    """The names of those writes that may still have a second round or a retry, for a write that builds on them."""
+    names = []
+    for one in siblings:
+        if not _is_recent(one.time, now_ms):
+            continue
+        if one.operation and is_derived(one.operation):
+            names.append(one.operation)
+        elif one.operation and level >= NAMED_OPERATIONS_LEVEL:
+            names.append(name_of_operation(one.operation))
+        elif one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND) and not one.origin:
+            names.append(name_of_dot(one.actor, one.counter))
+    return names
 
-    They are all derived: operation ids would push retries out of `Sibling.ended`.
-    """
-    return [
-        one.first_round or name_of_dot(one.actor, one.counter)
-        for one in siblings
-        if one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND)
-        if not one.origin and _is_recent(one.time, now_ms)
-    ]
 
-
-def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
+def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool, level: int) -> Context:
     """`seen`, which also ends the unfinished puts whose values its client has read."""
     if not _is_recent(seen.time, now_ms):
         return seen
@@ -277,13 +284,17 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
     # In other cases, a value that is gone here was replaced with a context, and that write has named it.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
+    lacks_one = False
     for actor in seen.clock if seen.shown is None else seen.shown:
         counter = seen.clock.get(actor, 0)
         held = [one for one in siblings if one.actor == actor and one.counter == counter]
-        if held:
-            names += unfinished_puts(held, now_ms, last_write_wins)
-        elif counter and (may_have_lost or known.get(actor, 0) < counter):
-            names.append(name_of_dot(actor, counter))
+        names += unfinished_puts(held, now_ms, last_write_wins, level)
+        if counter and not held:
+            lacks_one = True
+            if may_have_lost or known.get(actor, 0) < counter:
+                names.append(name_of_dot(actor, counter))
+    if lacks_one and level >= NAMED_OPERATIONS_LEVEL:
+        names += map(name_of_operation, seen.operations)
     return replace(seen, ended=latest_of((*seen.ended, *names))) if names else seen
 
 
@@ -293,7 +304,11 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 def is_derived(operation: int) -> bool:
     """True if no client has chosen this id."""
-    return operation >> _NAME_BITS == _NAME_PREFIX
+    return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX)
+
+
+def names_operation(name: int) -> bool:
+    return name >> _NAME_BITS == _OPERATION_PREFIX
 
 
 def change_lifetime(
@@ -392,18 +407,24 @@ def client_context(record: Record, key_hash: int) -> Context:
     if len(siblings) != 1 or record.cells:
         return with_shown(context_of(record, key_hash), siblings)
     only = siblings[0]
-    if len(clock) == 1:
-        return Context(clock, only.time, key_hash, only.ended)
-    return Context(clock, only.time, key_hash, only.ended, (), (only.actor,))
+    shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
+    return Context(clock, only.time, key_hash, only.ended, (), shown, (operation,) if operation else ())
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
     """`context` for a client that has seen `siblings`, and none of the other values in its clock."""
+    clock = context.clock
+    if not siblings:
+        return Context(clock, context.time, context.key_hash, context.ended, context.marks, () if clock else None)
     actors = {sibling.actor: None for sibling in siblings}
-    if len(actors) == len(context.clock) and actors.keys() == context.clock.keys():
-        return context
-    shown = tuple(actors)[:CONTEXT_ENTRIES_MAX]
-    return Context(context.clock, context.time, context.key_hash, context.ended, context.marks, shown)
+    shows_all = len(actors) == len(clock) and actors.keys() == clock.keys()
+    shown = None if shows_all else tuple(actors)[:CONTEXT_ENTRIES_MAX]
+    return Context(clock, context.time, context.key_hash, context.ended, context.marks, shown, operations_of(siblings))
+
+
+def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
+    """The operation ids of the latest of them."""
+    return tuple([one.operation for one in sorted(siblings, key=_time_and_dot) if one.operation][-ENDED_MAX:])
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
@@ -480,7 +501,7 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (
             sibling.operation in known
-            or sibling.first_round in known
+            or (sibling.operation and name_of_operation(sibling.operation) in known)
             or clock.get(representative.actor, 0) >= representative.counter
         ):
             if sibling.actor not in unseen:
@@ -579,10 +600,10 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
-    """The operations that `ending` has ended, including those of `siblings` whose first rounds it names."""
-    ends = ending.ends
+    """The operations that `ending` has ended, including those of `siblings` that it lists by name."""
+    ends, ended = ending.ends, ending.ended
     for sibling in siblings:
-        if sibling.deleted and (name := sibling.first_round) and name in ending.ended:
+        if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
             ends += (sibling.operation,)
     return ends
 
@@ -624,17 +645,18 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 def has_ended(record: Record, operation: int) -> bool:
     """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
     for sibling in record.siblings:
-        if operation != sibling.operation:
-            if operation in sibling.ended or (operation in sibling.deleted and sibling.kind == TOMBSTONE):
+        if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - the name costs more
+            if name_of_operation(operation) in sibling.ended:
                 return True
-        elif sibling.deleted and _is_first_round_ended(sibling, record.siblings):
+    return lists_as_ended(record, operation)
+
+
+def lists_as_ended(record: Record, operation: int) -> bool:
+    """As `has_ended`, but not if a write has only named it because it had read its value (`unfinished_puts`)."""
+    for sibling in record.siblings:  # noqa: SIM110 - as in `version_vectors`
+        if operation != sibling.operation and operation in sibling.ends:
             return True
     return False
-
-
-def _is_first_round_ended(value: Sibling, siblings: list[Sibling]) -> bool:
-    name = value.first_round
-    return bool(name) and any(name in other.ended and other.operation != value.operation for other in siblings)
 
 
 def _dot(sibling: Sibling) -> Dot:

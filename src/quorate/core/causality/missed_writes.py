@@ -28,6 +28,7 @@ from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, 
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record
+from quorate.core.sketches import has_log
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """Of one request. None: its outcome is unknown."""
@@ -131,8 +132,13 @@ class FirstEvent:
         return replies
 
     def _correct_sketch(self, second: CellWrite, requests: Sequence[tuple[Change, ...]], before: Cells) -> None:
-        """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay."""
+        """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay.
+
+        A sketch with a log needs no correction, because that write has left a mark.
+        """
         name = requests[0][0].name
+        if any(cell.time == self.time and has_log(cell) for cell in cells_of(self.sent.cells, name)):
+            return
         standing = [cell.dot for cell in cells_of(before, name)]
         if any(cell.actor == self.dot[0] and cell.dot not in standing for cell in cells_of(self.built_on.cells, name)):
             added = [change.value for changes in requests for change in changes if isinstance(change.value, bytes)]

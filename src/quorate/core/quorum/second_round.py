@@ -24,8 +24,8 @@ them so, the coordinator sends the put once more, before it answers the client (
 A new event has the name of the put (`name_of_put`). GETDEL, GETSET and RENAME record the names of the values that they
 take, so such an event stays hidden behind them, in whatever order the two arrive. If the coordinator knows of the
 taker, it makes no new event. Edits of a string and writes with a context name the recent puts that they have read in
-the same way (`unfinished_puts`). Those names come from dots. A new event of a put with an operation id keeps that id,
-so from feature level 6 it stores the name of its first dot too (`Sibling.first_round`).
+the same way (`unfinished_puts`). Those names come from dots, or from feature level 6 from operation ids, so that they
+also end the retries of a put.
 
 It never speaks for another put. That one may have been acknowledged and replaced in the meantime, elsewhere.
 
@@ -54,7 +54,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.core.causality.cells import before_each
-from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation, latest_of
+from quorate.core.causality.dotted_version_vectors import context_of, has_operation, latest_of, lists_as_ended
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
@@ -75,7 +75,7 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVe
     if not (others or has_names(record.cells)) or (len(others) == len(record.siblings) and not last_write_wins):
         return None
     ended = [operation for sibling in others for operation in sibling.ended if operation != own.operation]
-    if has_ended(record, own.operation):
+    if lists_as_ended(record, own.operation):
         ended.append(own.operation)
     time = max([latest_time(record.cells), *[sibling.time for sibling in others]])
     marks = [mark for mark in marks_in(record.cells) if mark.reset] + marks_for(record.cells)

@@ -24,6 +24,7 @@ class Peers:
     __slots__ = (
         "_apart_since_ms",
         "_fence",
+        "_lost",
         "_ports",
         "_unusable_ms",
         "_view",
@@ -32,6 +33,7 @@ class Peers:
         "disconnected",
         "dispatch",
         "latencies",
+        "lost_contact_ms",
         "own_number",
         "requests",
         "steady_since",
@@ -43,6 +45,10 @@ class Peers:
         self._fence = fence
         self._unusable_ms = 0.0
         self._apart_since_ms = 0
+        self._lost: set[int] = set()
+        """Disconnected members that may hold writes for this node. Those of a new node, and new members, do not."""
+        self.lost_contact_ms = 0
+        """When (Unix milliseconds) a connection last ended."""
         self._view = view
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
@@ -75,14 +81,24 @@ class Peers:
         return member not in self.disconnected and member not in self.detector.suspects
 
     def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
-        """Since when (Unix milliseconds) calls have found an unusable member; 0: none has in the last `after_ms`."""
-        clock = self._ports.clock
-        if self._apart_since_ms and clock.monotonic_ms() - self._unusable_ms >= after_ms:
+        """Since when (Unix milliseconds) writes may be held up elsewhere; 0: they are not.
+
+        That lasts while one of `members` is unusable, and for `after_ms` after a connection has ended or returned.
+        """
+        if self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
             self._apart_since_ms = 0
         if (self.disconnected or self.detector.suspects) and not all(map(self.usable, members)):
-            self._unusable_ms = clock.monotonic_ms()
-            self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
+            self._note_apart()
         return self._apart_since_ms
+
+    def _note_apart(self) -> None:
+        clock = self._ports.clock
+        self._unusable_ms = clock.monotonic_ms()
+        self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
+
+    def on_restarted(self) -> None:
+        """This node has been away, and does not know who else was."""
+        self._lost.update(self.disconnected)
 
     def first_usable(self, members: tuple[int, ...]) -> int:
         """The first of `members` that can be used; 0: none can."""
@@ -142,6 +158,9 @@ class Peers:
     def on_connected(self, member: int) -> None:
         """`member` has introduced itself, and may be used."""
         self.disconnected.pop(member, None)
+        if member in self._lost:
+            self._lost.remove(member)
+            self._note_apart()
         self.detector.on_connected(member, self._ports.clock.monotonic_ms())
         self._on_contact_changed()
 
@@ -149,6 +168,9 @@ class Peers:
         if member in self._view.names and member not in self.disconnected:
             self.disconnected[member] = now_ms
             self._on_contact_changed()
+            self._lost.add(member)
+            self.lost_contact_ms = self.contact_changed_ms
+            self._note_apart()
 
     def on_stall(self, now_ms: float) -> None:
         """This node was stalled until now, so missing answers do not count against its peers."""

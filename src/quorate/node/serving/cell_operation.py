@@ -290,7 +290,7 @@ class CellOperation:
         peers = self._coordinator.peers
         rules = Rules(bucket.ttl_ms, self._coordinator.view.level)
         rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
-        rules.has_other_regions = bool(placement.far)
+        rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
         rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
         rules.seen_changes = partial(self._coordinator.storage.records.recent.highest_count, self._key)
         return rules

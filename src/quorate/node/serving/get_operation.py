@@ -25,7 +25,6 @@ from quorate.core.causality.dotted_version_vectors import (
     live_siblings,
     resolve_last_write_wins,
     sync,
-    with_shown,
 )
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, PeerError, StorageError
@@ -71,10 +70,7 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
     if record is not None and not record.cells:  # As `got`, but compiled.
         context = context_of(record, name) if serialised else client_context(record, name)
         return GetResult(context, live_siblings(record, now_ms))
-    found = got(record, name, now_ms)
-    if record is None or serialised:
-        return found
-    return GetResult(with_shown(found.context, record.siblings), found.siblings, found.collection)
+    return got(record, name, now_ms, not serialised)
 
 
 def outcome_of(result: GetResult) -> str:

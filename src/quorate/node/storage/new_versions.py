@@ -26,14 +26,16 @@ from quorate.core.causality.dotted_version_vectors import (
     has_ended,
     join_contexts,
     latest_of,
+    lists_as_ended,
     name_of_dot,
+    name_of_operation,
     name_of_put,
+    operations_of,
     resolve_last_write_wins,
     sync,
     update,
     winner,
     with_all_attempts,
-    with_first_round,
     with_puts_read,
     without_unseen_rounds,
 )
@@ -61,7 +63,7 @@ from quorate.core.record import (
     encode_record,
 )
 from quorate.core.store import PutRequest, PutResult, put_context
-from quorate.core.sums import lacks_totals, resets_in, with_marks
+from quorate.core.sums import lacks_totals, outgrows_log, resets_in, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
 from quorate.node.view import ClusterView
@@ -80,6 +82,7 @@ _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
+_NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
@@ -116,16 +119,13 @@ def _ended_before(record: Record, marker: int, request: PutRequest, seen: Contex
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a write that has read the value `own` names it by a dot."""
-    names = (name_of_dot(own.actor, own.counter), own.first_round)
-    return any(name in told.ended or has_ended(here, name) for name in names if name)
+    """True if a write that has read the value `own` has named it (`unfinished_puts`)."""
+    names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
+    return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
-    """Give the new value in `made`, which is the latest, an origin with its stamp (`core.causality.origins`), or the
-    name of its first round."""
-    if not origin:
-        return made
+    """Give the new value in `made`, which is the latest, an origin with its stamp (`core.causality.origins`)."""
     record = decode_record(made[1])
     new = winner(record.siblings)
     siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
@@ -223,12 +223,14 @@ class NewVersions:
             self._refuse_inexact(record, seen)
         if self._view.level < NAMED_PUTS_LEVEL:
             return seen
-        return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
+        return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins, self._view.level)
 
     def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
         """Feature level 1 has no marks, so a refusal would not help there."""
         if writes_level_2(record, self._view.level) and lacks_totals(record, seen):
             raise CallerError(_NO_TOTALS)
+        if record is not None and outgrows_log(record, seen):
+            raise CallerError(_NO_LOG)
 
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
@@ -314,7 +316,7 @@ class NewVersions:
         own, name = sent.siblings[0], key_hash(key)
         here = record if record is not None else sent
         kept = unseen_cells(sent.cells, {})
-        if own.operation in told.ended or has_ended(here, own.operation):
+        if own.operation in told.ended or lists_as_ended(here, own.operation):
             raise CallerError(_ENDED_MEANWHILE)
         seen = join_contexts(context_of(sent, name), told)
         if record is None or not remembers(marker, record.clock, seen.clock):
@@ -351,7 +353,9 @@ class NewVersions:
                 new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new)
-        seen = replace(seen, clock=before_each(kept, seen.clock), marks=resets_in(new.cells), shown=(own.actor,))
+        operations = operations_of([one for one in new.siblings if one.operation == own.operation])
+        clock, marks = before_each(kept, seen.clock), resets_in(new.cells)
+        seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
         return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
@@ -360,8 +364,7 @@ class NewVersions:
         made = self._add(
             found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
         )
-        inherited = () if kind == TOMBSTONE else with_first_round(own, self._view.level).deleted
-        return _with_origin((made[0], made[1], made[2], NO_PREVIOUS, False), inherited)
+        return made[0], made[1], made[2], NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """`event` of a put from here as one that is later than `after`, and the marker beside it.
@@ -378,7 +381,7 @@ class NewVersions:
             if not vouched:
                 marker = actor
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
-        return replace(with_first_round(event, self._view.level), actor=actor, counter=counter, time=time), marker
+        return replace(event, actor=actor, counter=counter, time=time), marker
 
     def change_cells(
         self,

@@ -24,7 +24,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.causality.dotted_version_vectors import context_of, has_ended
+from quorate.core.causality.dotted_version_vectors import context_of, has_ended, is_derived
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.origins import STAMPS_LEVEL, Origin, origin_of
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
@@ -235,8 +235,8 @@ def _writes_after(clock: VersionVector, known: VersionVector) -> int:
 
 
 def _names_every_write(record: Record) -> bool:
-    """True if each write in the history of `record` is a sibling, or is named by one as replaced."""
-    replaced = {operation for sibling in record.siblings for operation in sibling.ended}
+    """True if each write in the history of `record` is a sibling, or one lists its id as replaced."""
+    replaced = {operation for sibling in record.siblings for operation in sibling.ended if not is_derived(operation)}
     replaced -= {sibling.operation for sibling in record.siblings}
     return _writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
 

@@ -34,6 +34,7 @@ class Storage:
 
     __slots__ = (
         "_view",
+        "began_empty",
         "cache",
         "commits",
         "emptied",
@@ -85,7 +86,7 @@ class Storage:
         self.first_actor = 0
         """While writes are lone: they must not continue an older actor than this. Otherwise 0."""
         self.lone_spans = LoneSpans(ports, view, self)
-        is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
+        self.began_empty = is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.pages = PageStore(self.commits, clock, ports.count)
         self.records = RecordStore(
             pages=self.pages,

@@ -1,0 +1,26 @@
+"""The log of a sketch tells exactly which elements came after any of its events."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from quorate.core.cells import HYPERLOGLOG
+from quorate.core.hyperloglog import registers_of
+from quorate.core.record_types import Cell
+from quorate.core.sketches import Sketch, sketch_in
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_reset_leaves_the_later_elements(seed: int) -> None:
+    rng = random.Random(seed)
+    events = [[b"%d" % rng.randrange(30_000) for _ in range(rng.choice((0, 1, 5, 2_000)))] for _ in range(40)]
+    sketch = Sketch(registers_of(events[0]), 1, 0, 0)
+    for time, elements in enumerate(events[1:], 1):
+        sketch = sketch_in(Cell(HYPERLOGLOG, 1, 1, 0, sketch.raised(registers_of(elements), 2 * time).encoded()))
+    assert sketch.thinned_bytes
+    for seen in rng.sample(range(len(events)), 4):
+        rest = sketch.shortened(2 * rng.randint(0, seen)).after_reset(2 * seen)
+        assert rest.registers == registers_of([one for elements in events[seen + 1 :] for one in elements])
+        assert rest.after_reset(2 * seen) == rest

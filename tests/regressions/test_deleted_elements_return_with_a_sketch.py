@@ -1,0 +1,99 @@
+"""A HyperLogLog is deleted or expires on one side of a partition, while the other side adds elements."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.hyperloglog import REGISTERS, estimate, registers_of
+from quorate.core.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
+from tests.unit.exchange_cluster import stored_key
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, race
+
+
+def names(begin: int, end: int) -> list[str]:
+    return [f"e{number}" for number in range(begin, end)]
+
+
+def add(begin: int, end: int) -> str:
+    return "PFADD b:{k} " + " ".join(names(begin, end))
+
+
+def count(begin: int, end: int) -> int:
+    return estimate(registers_of(name.encode() for name in names(begin, end)))
+
+
+def sketch_sizes(cluster: Cluster) -> list[int]:
+    record = cluster.nodes[cluster.first].storage.records.previous(stored_key(cluster, b"{k}"))[0]
+    return [len(cell.value) for cell in record.cells if cell.name == b"l"]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    "creation",
+    [f"{add(0, 50)}; {add(50, 99)}", f"{add(0, 99)}; RENAME b:{{k}} b:{{k}}2; RENAME b:{{k}}2 b:{{k}}"],
+    ids=["added", "moved"],
+)
+@pytest.mark.parametrize(
+    "reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "RENAME b:{k} b:{k}3", "PEXPIRE b:{k} 5; wait 10"]
+)
+def test_only_the_elements_that_the_reset_has_not_seen_stay(conflicts: str, creation: str, reset: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, creation)
+    context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    cluster.on_both_sides(reset.replace("@", context), f"{add(97, 98)}; {add(98, 103)}")
+    assert [cluster.call(node, "PFCOUNT b:{k}") for node in cluster.nodes] == [6] * 4
+    assert cluster.call(cluster.first, f"{add(0, 1)}; PFCOUNT b:{{k}}") == 7
+
+
+def test_a_long_partition_counts_elements_that_the_old_sketch_hides() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, f"{add(0, 20_000)}; {add(20_000, 40_000)}")
+    adds = [add(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
+    cluster.on_both_sides("DEL b:{k}", "; wait 7000; ".join(adds))
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == count(40_000, 46_000)
+
+
+def test_more_partitions_than_sketches() -> None:
+    cluster = Cluster()
+    for number in range(SKETCHES_MAX + 1):
+        cluster.on_both_sides("PING", add(number, number + 1))
+    cluster.on_both_sides("DEL b:{k}", f"{add(10, 2_000)}; wait 7000; {add(0, 10)}")
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == count(0, 2_000)
+    assert len(sketch_sizes(cluster)) <= SKETCHES_MAX
+
+
+@pytest.mark.parametrize("delay_ms", range(4))
+@pytest.mark.parametrize("reset", ["KV.DEL b:{k}", "RENAME b:{k} b:{k}2"])
+def test_a_race_without_a_fault(reset: str, delay_ms: int) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 50))
+    race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, add(50, 51)))
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") in (0, 1)
+
+
+@pytest.mark.parametrize(("end", "first_left"), [(53, 48), (3_000, 0)])
+def test_a_context_removes_what_was_read_or_is_refused(end: int, first_left: int) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 50))
+    context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    reply = cluster.call(cluster.first, f"{add(48, end)}; wait 7000; {add(48, 49)}; KV.DEL b:{{k}} CTX {context}")
+    assert isinstance(reply, Exception) == (first_left == 0)
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == count(first_left, end)
+
+
+def test_the_log_and_older_sketches_go_when_no_reset_can_be_under_way() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 5))
+    cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
+    assert len(sketch_sizes(cluster)) == 2
+    for node in cluster.nodes.values():
+        node.peers._unusable_ms -= 600_000
+    assert cluster.call(cluster.first, f"wait 2000; {add(0, 1)}") == 0
+    (size,) = sketch_sizes(cluster)
+    assert size < REGISTERS + SHORT_LOG_BYTES and cluster.call(cluster.second, "PFCOUNT b:{k}") == count(0, 3_000)
+
+
+def test_level_5_stores_plain_registers() -> None:
+    cluster = Cluster(level=5)
+    cluster.call(cluster.first, f"{add(0, 5)}; {add(5, 10)}")
+    assert sketch_sizes(cluster) == [REGISTERS]
