@@ -11,6 +11,9 @@ coordinators read first, and keep their replies.
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
 this takes a write that was missed without any sign of a failure.
+
+The outcome is also unknown if the first event has expired before the second, with a lifetime that a missed write had
+removed. To apply the requests again could count them twice.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
+from quorate.core.generations import generation_of
 from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record
 from quorate.core.sketches import has_log
 
@@ -129,7 +133,14 @@ class FirstEvent:
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
-        return replies
+        return [None for _ in replies] if self._expired_wrongly(second, informed) else replies
+
+    def _expired_wrongly(self, second: CellWrite, informed: CellWrite) -> bool:
+        """Have the event's cells expired, although the lifetime that they should have got has not ended?"""
+        if not any(cell.actor == self.dot[0] and cell.time == self.time for cell in second.event.found.expired):
+            return False
+        expiry_ms = informed.event.expiry_after_write()
+        return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != generation_of(self.sent, self.now_ms).expiry_ms
 
     def _correct_sketch(self, second: CellWrite, requests: Sequence[tuple[Change, ...]], before: Cells) -> None:
         """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay.
