@@ -22,6 +22,7 @@ MIXED = SimOptions(workload="mixed")
 CAUGHT_BY = {
     "logged-pages-are-not-stored": 120_000,
     "a-merge-ignores-trees-of-marks": 1,
+    "deleted-elements-return-with-a-sketch": 1,
     "a-reset-counts-increments-again": 8,
     "a-write-after-the-expiry-deletes-the-old-value": 1,
     "expiry-is-not-decided": 1,

@@ -172,7 +172,7 @@ def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
 
 
 def _rewrite_sketch(key: Key, new: str) -> None:
-    """A node keeps its elements in one sketch. If it adds another, they all survive a concurrent delete."""
+    """A sketch without a log is one value. If its node adds an element, all survive a concurrent delete."""
     key.expect(HYPERLOGLOG)
     names = {fact.name for fact in key.facts()}
     for name in sorted(names) if new not in names else ():
@@ -189,7 +189,7 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
         case ["ZADD", score, name]:
             return _assign(step, key, SORTED_SET, name, score)
         case ["PFADD", name]:
-            if not step.alone:
+            if not step.alone and not step.logs_sketches:
                 _rewrite_sketch(key, name)
             return _assign(step, key, HYPERLOGLOG, name, "")
         case ["HINCRBY", name, amount]:

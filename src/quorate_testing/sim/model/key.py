@@ -51,6 +51,8 @@ class Step:
     """A value that keeps the key's lifetime must get the concurrent changes of it."""
     binds_lifetime: bool
     """A change of the lifetime applies to the value that its reply is about."""
+    logs_sketches: bool
+    """A delete removes the elements that it has seen from a sketch that grows meanwhile."""
     is_edit: Callable[[int], bool]
     """Does this write keep the key's lifetime?"""
     first_of_round: int

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.core import kept_lifetimes, register_values, store
+from quorate.core import kept_lifetimes, register_values, sketches, store
 from quorate.core.causality import cell_events, dotted_version_vectors, origins
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.keyspace import storage_key
@@ -37,6 +37,11 @@ def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] 
 @_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
 def a_reset_counts_increments_again(patches: Patches) -> None:
     patches.replace(cell_events, "marks_for", lambda *cells, **options: [])
+
+
+@_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
+def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
+    patches.replace(sketches, "LOGS_LEVEL", FEATURE_LEVEL_MAX + 1)
 
 
 @mutant(
