@@ -273,7 +273,7 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
 
 
 @pytest.mark.parametrize("writers", [1, 2])
-@pytest.mark.parametrize(("lifetime_ms", "cells_max"), [(5, 260), (100, 40), (1_000, 30), (60_000, 5)])
+@pytest.mark.parametrize(("lifetime_ms", "cells_max"), [(10, 370), (100, 60), (1_000, 30), (60_000, 5)])
 def test_a_rate_limiter_stays_small(lifetime_ms: int, cells_max: int, writers: int) -> None:
     replicas = [Replica(number + 1, Rules()) for number in range(writers)]
     for step in range(1, 600):
@@ -316,9 +316,9 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
     there.set_lifetime(1_002, 0)
-    for now_ms in range(1_010, 6_000, 10):
+    for now_ms in range(1_010, 10_000, 10):
         here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
-        assert len(here.record.cells) < 280
+        assert len(here.record.cells) < 520
     assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 

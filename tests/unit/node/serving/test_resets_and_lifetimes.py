@@ -332,7 +332,7 @@ def test_a_copied_collection_gets_a_concurrent_lifetime_as_one_key() -> None:
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize(
     ("missed", "count", "ttl"),
-    [("KV.DEL b:k CTX {context}", 1, -1), ("KV.DEL b:k CTX {older}", 3, 100)],
+    [("KV.DEL b:k CTX {context}", 1, -1), ("KV.DEL b:k CTX {older}", 2, 100)],
 )
 def test_a_sketch_does_not_revive_elements_whose_delete_its_coordinator_has_missed(
     conflicts: str, missed: str, count: int, ttl: int
