@@ -6,6 +6,8 @@ import pytest
 
 from quorate.core.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.core.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
+from quorate.core.sums import CONTEXT_SUMS_MAX
+from tests.regressions.test_quick_generations_drop_a_prolonged_value import DELAY_MS, EU, US, Regions
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, race
 
@@ -97,3 +99,41 @@ def test_level_5_stores_plain_registers() -> None:
     cluster = Cluster(level=5)
     cluster.call(cluster.first, f"{add(0, 5)}; {add(5, 10)}")
     assert sketch_sizes(cluster) == [REGISTERS]
+
+
+@pytest.mark.parametrize("moved", [False, True])
+def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
+    context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    cluster.on_both_sides("PING", add(50, 51))
+    later = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    for node in cluster.nodes.values():
+        node.peers._unusable_ms -= 600_000
+    assert isinstance(cluster.call(cluster.first, f"{add(51, 52)}; KV.DEL b:{{k}} CTX {context}"), Exception)
+    assert len(sketch_sizes(cluster)) == 1
+    assert cluster.call(cluster.first, f"KV.DEL b:{{k}} CTX {later}; PFCOUNT b:{{k}}") == 1
+
+
+def test_a_context_removes_what_was_read_beside_many_expired_sketches() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
+    context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    assert cluster.call(cluster.first, f"{add(50, 51)}; KV.DEL b:{{k}} CTX {context}; PFCOUNT b:{{k}}") == 1
+
+
+def test_a_region_becomes_too_slow_soon_after_a_connection_has_ended() -> None:
+    cluster = Regions()
+    cluster.cut(EU, 3)
+    cluster.cut(EU, 5)
+    cluster.cut(3, 5)
+    cluster.world.run(50)
+    cluster.heal()
+    cluster.call(EU, f"wait 2000; {add(0, 50)}; wait 2000")
+    cluster.between_regions_ms = 900
+    assert cluster.call(US, "wait 8000; DEL b:{k}") == 1
+    cluster.call(EU, f"{add(50, 3_000)}; wait 21000; {add(3_000, 3_100)}")
+    assert not cluster.nodes[EU].peers.usable(US) and cluster.nodes[EU].peers.connected(US)
+    cluster.between_regions_ms = DELAY_MS
+    cluster.world.run(20_000)
+    assert [cluster.call(node, "PFCOUNT b:{k}") for node in (EU, US)] == [count(50, 3_100)] * 2

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, KNOWN_BOUNDARIES_MAX
+from quorate.core.cells import lifetime_cells
 from quorate.core.messages import Message
+from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key
 
@@ -121,3 +123,62 @@ def test_a_node_expects_late_writes_after_a_partition_in_which_it_wrote_nothing(
     cluster.heal()
     cluster.world.run(2_000)
     assert cluster.nodes[cluster.first].peers.apart_since_ms((cluster.second,), EXPIRED_KEPT_MS)
+
+
+def test_a_moved_member_does_not_return_with_the_generation_that_it_replaced() -> None:
+    expected = {
+        ("SADD @ a z", "SADD @ a; SMOVE @ @x a", "SMEMBERS @"): [b"z"],
+        (f"SADD @ a {MEMBERS}", "SADD @ a; SMOVE @ @x a", "SCARD @"): 2_000,
+        ("HSET @ a 1 z 1", "HSET @ a 2; RENAME @ @x", "HGETALL @"): [b"z", b"1"],
+        ("ZADD @ 1 a 1 z", "ZADD @ 2 a; ZINCRBY @ 1 a; RENAME @ @x", "ZRANGE @ 0 -1"): [b"z"],
+    }
+    cluster = Cluster()
+    apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", lines) for creation, lines, _ in expected], 2_500)
+    assert {case: cluster.call(cluster.first, on_key(at, case[2])) for at, case in enumerate(expected)} == expected
+
+
+def generations(begin: int, end: int, members: int) -> str:
+    lines = ["SADD @ " + " ".join([f"m{number}-{at}" for at in range(members)]) for number in range(begin, end)]
+    return "; ".join([f"{line}; PEXPIRE @ 5; wait 700" for line in lines])
+
+
+def interrupt(cluster: Cluster) -> None:
+    cluster.part(cluster.fallback)
+    cluster.heal()
+    cluster.world.run(300)
+
+
+@pytest.mark.parametrize("members", [25, 200])
+def test_a_partition_soon_after_another_keeps_the_prolonged_generation(members: int) -> None:
+    cluster = Cluster()
+    interrupt(cluster)
+    creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
+    apart(cluster, [(creation, "PERSIST @", generations(9, 30, members))], 2_500)
+    assert cluster.call(cluster.first, on_key(0, "SISMEMBER @ a")) == 1
+
+
+def test_a_partition_soon_after_another_keeps_the_prolonged_string() -> None:
+    cluster = Cluster()
+    interrupt(cluster)
+    apart(cluster, [("SET @ a EX 2", "PERSIST @", "APPEND @ b")], 2_500)
+    assert [row[0] for row in cluster.call(cluster.second, on_key(0, "KV.GET @"))[1]] == [b"a", b"b"]
+
+
+def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
+    cluster = Cluster()
+    for number in range(2 * KNOWN_BOUNDARIES_MAX):
+        cluster.call(cluster.first, on_key(0, generations(number, number + 1, 25)))
+        cluster.call(cluster.first, on_key(1, "APPEND @ a; PEXPIRE @ 5"))
+        interrupt(cluster)
+    records = cluster.nodes[cluster.first].storage.records
+    members, string = [records.previous(stored_key(cluster, key))[0] for key in (b"{k}0", b"{k}1")]
+    assert len(lifetime_cells(members.cells)) < KNOWN_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
+
+
+@pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
+def test_renaming_the_next_generation_spares_a_large_collection(members: str) -> None:
+    cluster = Cluster()
+    apart(cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500)
+    moved = {"z", *members.split()}
+    found = [cluster.call(cluster.first, on_key(0, read)) for read in ("SCARD @", "SCARD @x")]
+    assert found == [len(set(MEMBERS.split()) - moved), len(moved)]

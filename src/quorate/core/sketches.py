@@ -33,7 +33,7 @@ SHORT_LOG_BYTES: Final = 4_096
 """A log of this size is not worth shortening."""
 
 _counter: Final = attrgetter("counter")
-_HEAD: Final = Struct(">QQQI")
+_HEAD: Final = Struct(">QQQQI")
 _EVENT: Final = Struct(">QH")
 """Its HLC time, and the number of its additions."""
 _ADDITION: Final = Struct(">HB")
@@ -49,12 +49,14 @@ class Sketch(NamedTuple):
     began_ms: int
     logged_after: int
     """The log has all additions after this HLC time."""
+    absorbed: int = 0
+    """The counter of the first event of the older sketches that it includes; 0: it includes none."""
     thinned_bytes: int = 0
     """The size of the log when it was last thinned."""
     log: bytes = b""
 
     def encoded(self) -> bytes:
-        head = _HEAD.pack(self.run, self.began_ms, self.logged_after, self.thinned_bytes)
+        head = _HEAD.pack(self.run, self.began_ms, self.logged_after, self.absorbed, self.thinned_bytes)
         return b"".join([self.registers, head, self.log])
 
     def raised(self, registers: bytes, time: int) -> Sketch:
@@ -68,6 +70,11 @@ class Sketch(NamedTuple):
             thinned_bytes = len(log)
         registers = greatest_bytes([self.registers, registers])
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
+
+    def absorbing(self, older: Sequence[Cell]) -> Sketch:
+        """With the elements of its actor's older sketches."""
+        begins = [sketch_in(cell).absorbed or sketch_in(cell).run if has_log(cell) else cell.counter for cell in older]
+        return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
         """Should the log be shortened? It may get twice as old as it has to, so that few writes do that."""
@@ -132,7 +139,7 @@ class Writer:
             return None
         if others and not lost_ms and sketch.began_ms < now_ms - self._kept_ms:
             # Each reset that is still to arrive has seen the older sketches whole.
-            others, sketch = [], sketch._replace(registers=union(others, sketch.registers))
+            others, sketch = [], sketch.absorbing(others)
         return [*others, Cell(added.name, added.actor, counter, added.time, sketch.encoded())]
 
 
@@ -157,8 +164,8 @@ def sketch_in(cell: Cell) -> Sketch:
     """`cell` has a log."""
     value = cell.value
     assert isinstance(value, bytes)
-    run, began_ms, logged_after, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
-    return Sketch(value[:REGISTERS], run, began_ms, logged_after, thinned_bytes, value[_LOG_AT:])
+    run, began_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
+    return Sketch(value[:REGISTERS], run, began_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])
 
 
 def _event(time: int, additions: list[tuple[int, int]]) -> bytes:

@@ -68,6 +68,7 @@ Run = tuple[bytes, Actor, int]
 """The cell's name, the actor, and `Sum.run`."""
 
 _name: Final = attrgetter("name")
+_time: Final = attrgetter("time")
 _MARK_NAME: Final = Struct(">QQQ?")
 
 
@@ -235,7 +236,9 @@ def totals_in(cells: Cells) -> tuple[Mark, ...]:
         totals = marks_for(cells)
         is_partial = are_paged(cells) and any(map(_has_paged_sums, cells))
     else:  # Looking at each cell would slow down every read.
-        totals = marks_for(cells_of(cells, COUNTER))
+        # An actor continues only its last sketch.
+        last = {mark.actor: mark for mark in marks_for(cells_of(cells, HYPERLOGLOG))}
+        totals = marks_for(cells_of(cells, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
         is_partial = _has_type(cells, HASH) or _has_type(cells, SORTED_SET)
     if is_partial:
         totals.append(PARTIAL)
@@ -271,11 +274,14 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
 def outgrows_log(record: Record, seen: Context) -> bool:
     """True if a sketch has grown since the read `seen`, and its log no longer tells by what."""
     read = {(mark.name, mark.actor, mark.run): mark for mark in seen.marks if mark.name == HYPERLOGLOG}
-    resets = counting_marks(record.cells, 0) if read else {}
-    for cell in filter(has_log, cells_of(record.cells, HYPERLOGLOG) if read else ()):
-        mark, reset = read.get(run_of(cell)), resets.get(run_of(cell))
-        is_new = mark is not None and (reset is None or reset.counter < mark.counter)
-        if is_new and mark is not None and mark.time < sketch_in(cell).logged_after:
+    logged = list(filter(has_log, cells_of(record.cells, HYPERLOGLOG)))
+    resets = counting_marks(record.cells, 0) if logged else {}
+    for cell in logged:
+        sketch, mark, reset = sketch_in(cell), read.get(run_of(cell)), resets.get(run_of(cell))
+        if mark is None:
+            if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(cell.actor, 0)) < sketch.run:
+                return True  # It began after the read, and now includes a sketch that was read.
+        elif (reset is None or reset.counter < mark.counter) and mark.time < sketch.logged_after:
             return True
     return False
 

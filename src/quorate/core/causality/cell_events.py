@@ -6,6 +6,7 @@ that differs between always-writable buckets, `conflicts=none` buckets and featu
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from operator import attrgetter
 from typing import Final
 
@@ -28,7 +29,7 @@ from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import Generation, boundary_at, claimed, generation_of, has_generations, is_boundary
-from quorate.core.kept_lifetimes import KeptLifetime, may_live_elsewhere
+from quorate.core.kept_lifetimes import RECENT_STRINGS_MAX, KeptLifetime, may_live_elsewhere
 from quorate.core.record_types import (
     BLIND,
     TOMBSTONE,
@@ -57,6 +58,8 @@ BOUNDARIES_MAX: Final = 16
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is kept only briefly."""
+KNOWN_BOUNDARIES_MAX: Final = 64
+"""Of the generations between the first and the latest loss of contact. A member that keeps failing would add more."""
 
 _time: Final = attrgetter("time")
 
@@ -99,6 +102,11 @@ class Rules:
         """How long after another node's write this one has either received it, or lost contact with a replica."""
         return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
 
+    @property
+    def known_until_ms(self) -> int:
+        """Until when (Unix milliseconds) a replica that is out of touch may have received writes; 0: none is."""
+        return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0
+
     def in_touch_ms(self, now_ms: int) -> int | None:
         """For how long all replicas have been reachable. None: one may be cut off."""
         return None if self.apart_since_ms else now_ms - self.contact_changed_ms
@@ -108,7 +116,9 @@ class Rules:
         if self.last_write_wins:
             return []
         under_way_ms = SUPERSEDED_KEPT_MS if self.has_other_regions else 0
-        return may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms)
+        spared = may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms)
+        later = [one for one in may_live_elsewhere(record, now_ms, self.known_until_ms, 0) if one not in spared]
+        return spared + sorted(later, key=_time)[-RECENT_STRINGS_MAX:]
 
 
 def writes_level_2(record: Record | None, level: int) -> bool:
@@ -150,6 +160,7 @@ class CellEvent:
         self.seen_marks: list[Mark] = []
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
+        self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
         """The puts whose values the event hands to a client, or edits (`name_of_put`)."""
         self.cleared = False
@@ -180,6 +191,11 @@ class CellEvent:
         self.removed_strings.update(dots)
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
+    def remove_copies(self, cells: list[Cell]) -> None:
+        """Remove what the events of these cells have left for them in an expired generation."""
+        if self.found.expired:
+            self._removed_copies.update([(cell.name, cell.actor, cell.counter + 2) for cell in cells])
+
     def note_edit_of(self, strings: list[Sibling]) -> None:
         """A second round or a retry of their puts, or of a delete before them, must not undo the edit."""
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
@@ -190,8 +206,7 @@ class CellEvent:
 
     def horizon(self) -> tuple[int, int]:
         """How late a concurrent reset can arrive, as `core.sketches.Writer` takes it."""
-        rules = self._rules
-        return rules.under_way_ms, max(rules.apart_since_ms, rules.lost_contact_ms) if rules.apart_since_ms else 0
+        return self._rules.under_way_ms, self._rules.known_until_ms
 
     def expiry_after_write(self) -> int:
         """The key's own, or else the bucket's `ttl` from now."""
@@ -325,12 +340,15 @@ class CellEvent:
         return len([cell for cell in found.expired if cell.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """The oldest generations stay for the unreachable replica, and the latest for the others."""
+        """The oldest generations stay for unreachable replicas, and the latest for the others."""
         if not self._has_piled_up():
             return 0, 0
         apart_since, end = self._rules.apart_since_ms << LOGICAL_BITS, self._last_old_boundary()
-        begin = min([cell.time for cell in self._boundaries(end) if cell.time >= apart_since], default=0)
-        return (begin, end) if begin else (0, 0)
+        times = [cell.time for cell in self._boundaries(end) if cell.time >= apart_since]
+        known = bisect_left(times, self._rules.known_until_ms << LOGICAL_BITS)
+        if known > KNOWN_BOUNDARIES_MAX:
+            return times[0], times[known - KNOWN_BOUNDARIES_MAX // 2]
+        return (times[known], end) if known < len(times) else (0, 0)
 
     def _boundaries_after(self, keeps_from: int) -> list[Cell]:
         """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
@@ -352,6 +370,8 @@ class CellEvent:
             return ()
         begin, end = self.gap = self._gap()
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
+        if self._removed_copies:
+            kept = [cell for cell in kept if place_of(cell) not in self._removed_copies]
         return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
 
     def _copies_for_replaced(self, cells: Cells, keeps_from: int) -> Cells:

@@ -517,6 +517,7 @@ class CellWrite:
         if not event.merges and (gone or marks):
             raise CallerError("the bucket or the feature level has changed since the key was read")
         event.seen_marks += marks
+        event.remove_copies(gone)
         event.taken += map(name_of_put, strings)
         for mark in marks:
             run = (name, mark.actor, mark.run)

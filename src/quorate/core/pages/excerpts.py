@@ -14,8 +14,9 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.cell_events import PILED_UP_MAX, CellEvent, Rules
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, PILED_UP_MAX, CellEvent, Rules
 from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import EXPIRY, LATEST, SORTED_SET, cells_of_type, value_cells
 from quorate.core.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError
@@ -342,6 +343,8 @@ class RecordWrite:
             self._adoption = adoption.checked(changes[1], record)
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
+            elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
+                raise CallerError(adoption.HAS_CHANGED)  # The move then removes only the members that it has read.
         self._rehearsed: Record | None = None
         rehearsal = pages.rehearsal
         if rehearsal is not None and rehearsal.fits(record, changes, actor, rules.linear):
@@ -373,6 +376,12 @@ class RecordWrite:
         marks: Cells = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
         record = event.result(None, (top,), event.counter)
         return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.cells, marks))
+
+
+def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
+    """True if a paged record has expired members that a write has to keep, because an extension may still arrive."""
+    since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
+    return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)
 
 
 def _marks_all_sums(change: Change) -> bool:

@@ -26,6 +26,7 @@ class Peers:
         "_fence",
         "_lost",
         "_ports",
+        "_suspected",
         "_unusable_ms",
         "_view",
         "contact_changed_ms",
@@ -47,8 +48,10 @@ class Peers:
         self._apart_since_ms = 0
         self._lost: set[int] = set()
         """Disconnected members that may hold writes for this node. Those of a new node, and new members, do not."""
+        self._suspected: set[int] = set()
+        """Suspects that `lost_contact_ms` already accounts for."""
         self.lost_contact_ms = 0
-        """When (Unix milliseconds) a connection last ended."""
+        """When (Unix milliseconds) a connection last ended, or a write found a newly suspected replica."""
         self._view = view
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
@@ -87,8 +90,14 @@ class Peers:
         """
         if self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
             self._apart_since_ms = 0
-        if (self.disconnected or self.detector.suspects) and not all(map(self.usable, members)):
+        suspects = self.detector.suspects
+        if self._suspected:
+            self._suspected.intersection_update(suspects)
+        if (self.disconnected or suspects) and not all(map(self.usable, members)):
             self._note_apart()
+            if new := [member for member in members if member in suspects and member not in self._suspected]:
+                self._suspected.update(new)
+                self.lost_contact_ms = self._ports.clock.wall_ms()
         return self._apart_since_ms
 
     def _note_apart(self) -> None:
