@@ -137,3 +137,11 @@ def test_a_region_becomes_too_slow_soon_after_a_connection_has_ended() -> None:
     cluster.between_regions_ms = DELAY_MS
     cluster.world.run(20_000)
     assert [cluster.call(node, "PFCOUNT b:{k}") for node in (EU, US)] == [count(50, 3_100)] * 2
+
+
+def test_a_clock_that_steps_back_before_the_partition() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 50))
+    cluster.ports[cluster.first].skew_ms -= 20_000
+    cluster.on_both_sides("DEL b:{k}", f"{add(50, 3_000)}; wait 30000; {add(3_000, 3_050)}")
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == count(50, 3_050)

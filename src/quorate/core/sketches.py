@@ -46,7 +46,8 @@ class Sketch(NamedTuple):
     registers: bytes
     run: int
     """The counter of the event that began it."""
-    began_ms: int
+    lost_ms: int
+    """The loss of contact after which it began, or 0. Only compared for equality, because clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
@@ -56,7 +57,7 @@ class Sketch(NamedTuple):
     log: bytes = b""
 
     def encoded(self) -> bytes:
-        head = _HEAD.pack(self.run, self.began_ms, self.logged_after, self.absorbed, self.thinned_bytes)
+        head = _HEAD.pack(self.run, self.lost_ms, self.logged_after, self.absorbed, self.thinned_bytes)
         return b"".join([self.registers, head, self.log])
 
     def raised(self, registers: bytes, time: int) -> Sketch:
@@ -124,11 +125,11 @@ class Writer:
         sketch = None if last is None else sketch_in(last)
         others = [cell for cell in own if cell is not last]
         counter = added.counter + any(cell.dot == added.dot for cell in others)  # The event may have assigned one.
-        is_shared = sketch is not None and sketch.began_ms < lost_ms
+        is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
         if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
             if not raises and not lost_ms:
                 return None
-            others, sketch = own, Sketch(registers, added.counter, now_ms, added.time)
+            others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
         elif is_shared:
             sketch = sketch.raised(registers, added.time)
         elif sketch.is_overdue(now_ms, self._kept_ms):
@@ -137,7 +138,7 @@ class Writer:
             sketch = sketch.raised(registers, added.time)
         else:
             return None
-        if others and not lost_ms and sketch.began_ms < now_ms - self._kept_ms:
+        if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - self._kept_ms:
             # Each reset that is still to arrive has seen the older sketches whole.
             others, sketch = [], sketch.absorbing(others)
         return [*others, Cell(added.name, added.actor, counter, added.time, sketch.encoded())]
@@ -164,8 +165,8 @@ def sketch_in(cell: Cell) -> Sketch:
     """`cell` has a log."""
     value = cell.value
     assert isinstance(value, bytes)
-    run, began_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
-    return Sketch(value[:REGISTERS], run, began_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])
+    run, lost_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
+    return Sketch(value[:REGISTERS], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])
 
 
 def _event(time: int, additions: list[tuple[int, int]]) -> bytes:

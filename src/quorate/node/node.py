@@ -128,8 +128,6 @@ class Node:
         self.peers = peers = Peers(ports, fence, view)
         self.load = load = Load(ports, peers)
         self.storage = storage = Storage(ports, fence, view, load.background, self.on_disk_failed)
-        if not storage.began_empty:
-            peers.on_restarted()
         self.filling = filling = Filling(ports, view, peers, storage)
         self.on_message: Callable[[int, messages.Message, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""
@@ -168,6 +166,8 @@ class Node:
             log.warning("the last stop may have lost unsynced writes")
         elif not report.clean:
             log.info("the last stop was unclean; the log was replayed and nothing is missing")
+        if not self.storage.began_empty:
+            self.peers.on_restarted()
         try:
             self.storage.trees.start()
             self.storage.receipts.load(self._is_newborn)

@@ -97,7 +97,7 @@ class Peers:
             self._note_apart()
             if new := [member for member in members if member in suspects and member not in self._suspected]:
                 self._suspected.update(new)
-                self.lost_contact_ms = self._ports.clock.wall_ms()
+                self._note_loss()
         return self._apart_since_ms
 
     def _note_apart(self) -> None:
@@ -105,9 +105,13 @@ class Peers:
         self._unusable_ms = clock.monotonic_ms()
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
 
+    def _note_loss(self) -> None:
+        """Each loss gets a later time than the one before, even if the clock has stepped back."""
+        self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
+
     def on_restarted(self) -> None:
         """This node has been away, and does not know who else was."""
-        self._lost.update(self.disconnected)
+        self._lost.update(self._view.other_numbers)
 
     def first_usable(self, members: tuple[int, ...]) -> int:
         """The first of `members` that can be used; 0: none can."""
@@ -178,8 +182,8 @@ class Peers:
             self.disconnected[member] = now_ms
             self._on_contact_changed()
             self._lost.add(member)
-            self.lost_contact_ms = self.contact_changed_ms
             self._note_apart()
+            self._note_loss()
 
     def on_stall(self, now_ms: float) -> None:
         """This node was stalled until now, so missing answers do not count against its peers."""
