@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import random
+from functools import reduce
 from itertools import permutations
 from typing import Any
 
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.causality.dotted_version_vectors import latest_of, name_of_operation, names_operation
+from quorate.core.causality.dotted_version_vectors import (
+    latest_of,
+    live_siblings,
+    name_of_operation,
+    names_operation,
+    resolve_last_write_wins,
+    sync,
+)
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.core.messages import Message
-from quorate.core.record import Sibling
+from quorate.core.record import Record, Sibling
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.node.serving.test_kept_lifetimes import Cluster
 from tests.unit.resp_session import Session, command
@@ -250,6 +258,86 @@ def test_a_context_ends_a_retry_at_a_node_that_never_had_the_value(conflicts: st
         cluster.deliver(*link)
     cluster.world.run(3_000)
     assert [cluster.read(node)[1] for node in cluster.nodes] == [[b"new"]] * 4
+
+
+def held_back(conflicts: str) -> tuple[SlowLinks, list[int]]:
+    """A cluster in which all messages between the replicas wait, and those replicas."""
+    cluster = SlowLinks(conflicts)
+    replicas = list(cluster.preference_list(b"{k}")[0])
+    cluster.waiting = {link: [] for link in permutations(replicas, 2)}
+    return cluster, replicas
+
+
+def exchange(cluster: SlowLinks, *links: tuple[int, int]) -> None:
+    """Deliver what waits on these links. Later messages wait again."""
+    for link in links:
+        cluster.deliver(*link)
+        cluster.waiting[link] = []
+
+
+def final_values(cluster: SlowLinks) -> list[bytes]:
+    for link in list(cluster.waiting):
+        cluster.deliver(*link)
+    cluster.world.run(3_000)
+    values, *others = [cluster.read(node)[1] for node in cluster.nodes]
+    assert others == [values] * 3
+    return values
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("write", ["APPEND b:{k} new", "KV.PUT b:{k} new CTX @"])
+def test_the_second_round_of_a_retried_delete_leaves_a_write_that_has_read_it(conflicts: str, write: str) -> None:
+    cluster, (editor, other, deleter) = held_back(conflicts)
+    cluster.begin(deleter, "KV.DEL b:{k} OP 7")
+    cluster.begin(other, "KV.DEL b:{k} OP 7")
+    exchange(cluster, (deleter, editor))
+    context = cluster.call(deleter, "KV.GET b:{k} R 1")[0].decode()
+    written = cluster.begin(editor, write.replace("@", context))
+    exchange(cluster, *[(editor, deleter), (deleter, editor)] * 3)
+    assert not isinstance(written.replies()[0], Exception)
+    cluster.waiting[editor, other].clear()
+    exchange(cluster, (other, editor), (editor, other))
+    assert final_values(cluster) == [b"new"]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_the_second_round_of_a_first_attempt_leaves_an_increment_of_its_retry(conflicts: str) -> None:
+    cluster, (editor, other, setter) = held_back(conflicts)
+    first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
+    retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
+    exchange(cluster, *[(other, editor), (editor, other)] * 3)
+    increment = cluster.begin(editor, "INCR b:{k}")
+    exchange(cluster, *[(editor, other), (other, editor)] * 6)
+    assert not isinstance(retry.replies()[0], Exception) and increment.replies() == [101]
+    cluster.waiting[editor, setter].clear()
+    exchange(cluster, (setter, editor), (editor, setter))
+    assert final_values(cluster) == [b"101"]
+    assert "UNKNOWN" in str(first.replies()[0])
+
+
+def test_a_put_that_a_retry_has_replaced_does_not_remove_the_write_that_ended_the_retry() -> None:
+    cluster, (editor, other, setter) = held_back("siblings")
+    cluster.begin(setter, "KV.PUT b:{k} v OP 7")
+    context = cluster.call(setter, "KV.GET b:{k} R 1")[0].decode()
+    cluster.begin(editor, f"KV.PUT b:{{k}} new CTX {context}")
+    cluster.begin(other, "SET b:{k} u")
+    cluster.waiting[editor, other].clear()
+    exchange(cluster, (other, editor))
+    cluster.begin(other, "KV.PUT b:{k} v OP 7 W 1")
+    exchange(cluster, (editor, other))
+    assert final_values(cluster) == [b"u"]
+
+
+def test_last_write_wins_keeps_the_same_attempt_at_an_edit_in_every_order_of_merges() -> None:
+    ended = (name_of_operation(7),)
+    edit, its_retry = [Sibling(actor, 1, time, b"new", operation=8, ended=ended) for actor, time in ((2, 5), (1, 6))]
+    records = [Record({one.actor: 1}, [one]) for one in (edit, its_retry, Sibling(3, 1, 7, b"v", operation=7))]
+
+    def merge(left: Record, right: Record) -> Record:
+        return resolve_last_write_wins(sync(left, right))
+
+    replicas = [reduce(merge, order) for order in permutations(records)]
+    assert [one.value for one in live_siblings(reduce(merge, replicas), 0)] == [b"new"]
 
 
 def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() -> None:

@@ -628,9 +628,13 @@ def resolve_last_write_wins(record: Record) -> Record:
         return record
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
-    if shown.operation == latest.operation or latest.operation not in _ends_among(shown, [latest]):
-        return Record(record.clock, [latest], record.cells)
-    return record if len(siblings) == 2 else Record(record.clock, sorted([latest, shown], key=_dot), record.cells)
+    if shown.operation != latest.operation:
+        # Of its own attempts, other replicas have kept the latest.
+        attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
+        if ending := [one for one in attempts if latest.operation in _ends_among(one, [latest])]:
+            kept = sorted([latest, winner(ending)], key=_dot)
+            return record if len(siblings) == 2 else Record(record.clock, kept, record.cells)
+    return Record(record.clock, [latest], record.cells)
 
 
 def has_operation(record: Record, operation: int) -> Sibling | None:

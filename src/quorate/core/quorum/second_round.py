@@ -17,8 +17,9 @@ them so, the coordinator sends the put once more, before it answers the client (
   after a concurrent put replaced the first event has not seen the value, and leaves the new event (`Context.shown`).
 - *Nothing new*, if its event has been replaced here meanwhile, by something that is later than all that it was told of:
   what the put had to replace is marked as replaced. If that something is earlier, the put is done once more. So is
-  a put that has lost by its time to a value that it has to replace, even if cells were changed since.
-- *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node holds one beside cells,
+  a put that has lost by its time to a value that it has to replace, even if cells were changed since, and one that was
+  replaced by a late attempt, which only a value that it has to replace keeps hidden.
+- *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node held one beside cells,
   which may be newer. Its outcome is unknown.
 
 A new event has the name of the put (`name_of_put`). GETDEL, GETSET and RENAME record the names of the values that they
@@ -99,8 +100,7 @@ def told(flags: int, own: Record, merged: Record, body: bytes, last_write_wins: 
     if others is None:
         return None
     operation = own.siblings[0].operation
-    is_retry = operation in own.siblings[0].ended
-    if is_retry and has_names(merged.cells) and has_operation(held, operation) is not None:
+    if has_names(merged.cells) and has_operation(held, operation) is not None:
         others = replace(others, ended=latest_of((*others.ended, operation)))
     return others, b""
 

@@ -119,9 +119,20 @@ def _ended_before(record: Record, marker: int, request: PutRequest, seen: Contex
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a write that has read the value `own` has named it (`unfinished_puts`)."""
+    """True if a write that has read the value or tombstone `own` has named it (`unfinished_puts`)."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
+
+
+def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
+    """True if no write that counts has replaced a put that is gone `here`. `new`: without what the put must replace.
+
+    It has then lost by its time to a value that it now removes, or to a late attempt that such a value has ended.
+    """
+    if not new.siblings:
+        return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
+    operations = [one.operation for one in new.siblings if one.operation]
+    return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
 
 
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
@@ -323,7 +334,7 @@ class NewVersions:
             marker = 0
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
         is_taken = False
-        if self._view.level >= NAMED_PUTS_LEVEL and own.kind != TOMBSTONE:
+        if self._view.level >= NAMED_PUTS_LEVEL and (own.operation or own.kind != TOMBSTONE):
             own = replace(own, operation=name_of_put(own))
             is_taken = _is_named(own, here, told)
         if is_taken and event is not None:
@@ -341,10 +352,7 @@ class NewVersions:
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
             new = sync(here, Record(seen.clock, [], sent.cells))
-            # Later changes of cells have not replaced it: it has lost by its time to a value that it now removes.
-            has_lost = (
-                last_write_wins and bool(here.siblings) and not new.siblings and told.time < context_of(here).time
-            )
+            has_lost = _has_lost(here, new, told, last_write_wins)  # Later changes of cells then stay.
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
