@@ -340,6 +340,15 @@ def test_last_write_wins_keeps_the_same_attempt_at_an_edit_in_every_order_of_mer
     assert [one.value for one in live_siblings(reduce(merge, replicas), 0)] == [b"new"]
 
 
+def test_a_full_list_of_names_drops_the_oldest() -> None:
+    cluster = SlowLinks("siblings")
+    context, names = cluster.call(cluster.first, "KV.PUT b:{k} v OP first").decode(), []
+    for number in range(2 * ENDED_MAX):
+        names.append(name_of_operation(stored(cluster, cluster.first)[0].operation))
+        context = cluster.call(cluster.first, f"KV.PUT b:{{k}} v CTX {context} OP {number + 1}").decode()
+    assert list(stored(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
+
+
 def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() -> None:
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]

@@ -212,7 +212,7 @@ def update(
                 continue
             if sibling.time >= time:
                 time = min(sibling.time + 1, TIME_MAX)
-            ended += sibling.ended
+            ended = sibling.ended + ended  # What only the context lists is the latest.
             if kind == TOMBSTONE and sibling.operation:
                 deleted += (sibling.operation,)
     if repeated and operation:
