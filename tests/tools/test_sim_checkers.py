@@ -10,6 +10,7 @@ from quorate.core.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector
 from quorate_testing.sim.checkers import (
     NOTHING,
     check_failed_never_appears,
+    check_no_attempt_back,
     check_no_loss,
     check_nothing_back,
     check_quorum_reads,
@@ -146,6 +147,17 @@ class TestNothingBack:
     def test_a_write_of_unknown_outcome_promises_nothing(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         assert check_nothing_back(writes, FIRST, observer_of(FIRST, SECOND)) == []
+
+    def test_a_put_ends_the_other_attempts_at_what_it_has_read(self) -> None:
+        first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
+        writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
+
+        def judged(*shown: Sibling) -> list[str]:
+            return checks(check_no_attempt_back(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))])))
+
+        assert judged(retry, sibling(A, 2, b"two")) == ["Z"]
+        assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
+        assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
 
 
 class TestReplicasEqual:

@@ -22,8 +22,11 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 
+from quorate.core.causality.dotted_version_vectors import names_operation
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import end_of_block, join
 from quorate.core.keyspace import split_storage_key
+from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import (
@@ -40,6 +43,8 @@ from quorate_testing.sim.history import (
 from quorate_testing.sim.observer import Observer
 
 NOTHING = Record({}, [])
+_NAMED_FOR_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
+"""A write names what it has read only if that is younger."""
 
 
 def by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
@@ -224,6 +229,29 @@ def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> 
     return [
         killer for context, dots in replacing if context.get(actor, 0) >= counter for killer in dots if killer != dot
     ]
+
+
+def check_no_attempt_back(history: History) -> list[Violation]:
+    """Check Z from feature level 6: no answer shows a put beside another attempt at a write that the put had read.
+
+    Later writes are not judged, because they inherit only so many names.
+    """
+    read_before = {(write.storage_key, write.value): write.shown for write in history.writes if not write.delete}
+    return [
+        Violation("Z", f"{read.storage_key!r} was answered with {_show(back)} beside {_show(put)}, which replaced it")
+        for read in history.reads
+        for put in read.siblings
+        for seen in read_before.get((read.storage_key, put.value), ())
+        if _must_name(put, seen)
+        for back in read.siblings
+        if back.operation == seen.operation
+    ]
+
+
+def _must_name(put: Sibling, seen: Sibling) -> bool:
+    """True if `seen` was recent when `put` replaced it, and `put` has room for its name."""
+    has_room = len(put.ended) < ENDED_MAX or sum(map(names_operation, put.ended)) < READ_OPERATIONS_MIN
+    return seen.operation != 0 and has_room and put.time - seen.time < _NAMED_FOR_MS << LOGICAL_BITS
 
 
 def check_quorum_reads(

@@ -141,7 +141,8 @@ class Cluster:
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
-        self.founding = to_value(metadata.at_level(level or FEATURE_LEVEL_MAX), 0)
+        self.level = level or FEATURE_LEVEL_MAX
+        self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
         self.network = Network(loop, streams, trace, [])

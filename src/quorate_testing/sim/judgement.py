@@ -6,6 +6,7 @@ checkers; here the two meet what lies on the disks.
 
 from __future__ import annotations
 
+from quorate.core.causality.dotted_version_vectors import NAMED_OPERATIONS_LEVEL
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
@@ -180,6 +181,8 @@ class Judge:
         for part in history.by_region():
             self._judge_quorums(part, finals, quorum_min)
         self.violations += checkers.check_answers(history, writes, observer)
+        if self._cluster.level >= NAMED_OPERATIONS_LEVEL:
+            self.violations += checkers.check_no_attempt_back(history)
         self.violations += checkers.check_listings(history, writes, observer, n)
         self.violations += checkers.check_failed_never_appears(history, observer, finals)
         findings = check_sessions(history, observer, n, graves, quorum_min, finals)

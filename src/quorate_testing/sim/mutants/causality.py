@@ -10,6 +10,7 @@ from quorate.core.causality.actor import make_actor
 from quorate.core.causality.dotted_version_vectors import winner
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import join
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.quorum import second_round
 from quorate.core.record import Record, decode_record, encode_record
@@ -90,6 +91,16 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
 def no_attempt_ends_with_another(patches: Patches) -> None:
     patches.replace(dotted_version_vectors, "latest_of", lambda ended: ())
     patches.replace(new_versions, "latest_of", lambda ended: ())
+
+
+@mutant(
+    "A write does not end the other attempts at the puts that it has read.",
+    ("Z",),
+    SimOptions(seconds=20, keys=1, clients=8, faults=("one way", "slow link", "loss", "reordering", "flap", "reset")),
+    "a client must read one attempt at a put, and replace it on a node that lacks the other",
+)
+def a_write_names_no_operation(patches: Patches) -> None:
+    patches.replace(dotted_version_vectors, "NAMED_OPERATIONS_LEVEL", FEATURE_LEVEL_MAX + 1)
 
 
 @mutant("Changing a lifetime writes the value again.", ("Z",))
