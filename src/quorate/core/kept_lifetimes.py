@@ -76,11 +76,13 @@ def _origin_of_cells(record: Record, found: Generation) -> Origin:
     return (0, found.previous) if has_names(record.cells) else ()
 
 
-def may_live_elsewhere(record: Record, now_ms: int, apart_since_ms: int, under_way_ms: int) -> list[Sibling]:
+def may_live_elsewhere(
+    record: Record, now_ms: int, apart_since_ms: int, under_way_ms: int, recent_max: int
+) -> list[Sibling]:
     """The expired strings that another replica may have prolonged.
 
     `apart_since_ms`: since when one is out of touch; 0: none is. `under_way_ms`: how long a change from a reachable
-    one can take to arrive.
+    one can take to arrive. `recent_max`: how many are spared for that.
     """
     if not (apart_since_ms or under_way_ms) or has_names(record.cells):
         return []
@@ -93,10 +95,10 @@ def may_live_elsewhere(record: Record, now_ms: int, apart_since_ms: int, under_w
             known.append(one)
         elif now_ms < one.expiry_ms + under_way_ms:
             recent.append(one)
-    if len(recent) > RECENT_STRINGS_MAX:
+    if len(recent) > recent_max:
         # Other regions are most likely to have seen the one that lived longest, so brief ones must not push it out.
         recent.sort(key=lambda one: one.time)
-        latest = recent[1 - RECENT_STRINGS_MAX :]
+        latest = recent[1 - recent_max :]
         recent = [max(recent[: -len(latest)], key=_lived_ms), *latest]
     return known + recent
 

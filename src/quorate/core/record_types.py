@@ -334,9 +334,11 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How much of each partial sum it has seen: a put with this context resets that much (`core.sums`)."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
     """The actors of the siblings that it has seen. The other events in `clock` had been replaced, so it does not cover
-    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field, and the next."""
+    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field, and the later ones."""
     operations: Operations = ()
     """The operation ids of those siblings. A write with this context also ends their other attempts."""
+    since: Count = 0
+    """If it is set: what was written before this HLC time had expired, and stays (`core.causality.unread`)."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

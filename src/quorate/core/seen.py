@@ -20,7 +20,9 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
     marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
     names = latest_of(tuple(map(name_of_put, siblings)))
-    return msgspec.msgpack.encode(Context(context.clock, ended=names, marks=marks, shown=context.shown))
+    return msgspec.msgpack.encode(
+        Context(context.clock, ended=names, marks=marks, shown=context.shown, since=context.since)
+    )
 
 
 def of_cells(cells: Iterable[Cell]) -> bytes:
@@ -29,11 +31,14 @@ def of_cells(cells: Iterable[Cell]) -> bytes:
     clock: dict[Actor, int] = {}
     for cell in cells:
         clock[cell.actor] = max(cell.counter, clock.get(cell.actor, 0))
-    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(cells))))
+    since = min([cell.time for cell in cells], default=0)  # The clock also covers older cells that had expired.
+    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(cells)), since=since))
 
 
 def includes(context: Context, string: Sibling) -> bool:
     """True if the client has read `string`, or the first round of the same put (`name_of_put`)."""
+    if string.time < context.since:
+        return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
         known = end_of_block(known)  # The read showed a sum in place of the string, so it does not name the put.

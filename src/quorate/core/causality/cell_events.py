@@ -111,13 +111,13 @@ class Rules:
         """For how long all replicas have been reachable. None: one may be cut off."""
         return None if self.apart_since_ms else now_ms - self.contact_changed_ms
 
-    def spared_by_patch(self, record: Record, now_ms: int) -> list[Sibling]:
+    def spared_by_patch(self, record: Record, now_ms: int, recent_max: int = RECENT_STRINGS_MAX) -> list[Sibling]:
         """The expired strings that stay beside an edit, because they may have been prolonged elsewhere."""
         if self.last_write_wins:
             return []
         under_way_ms = SUPERSEDED_KEPT_MS if self.has_other_regions else 0
-        spared = may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms)
-        later = [one for one in may_live_elsewhere(record, now_ms, self.known_until_ms, 0) if one not in spared]
+        spared = may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms, recent_max)
+        later = [one for one in may_live_elsewhere(record, now_ms, self.known_until_ms, 0, 0) if one not in spared]
         return spared + sorted(later, key=_time)[-RECENT_STRINGS_MAX:]
 
 
@@ -187,14 +187,21 @@ class CellEvent:
         """The key holds nothing, so what is written next creates it."""
         self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
 
+    def forget_lifetime(self) -> None:
+        """A new value replaces the one that lives, and the generation goes on."""
+        self.expiry_ms, self.own, self.sets_lifetime, self.drops_lifetime = 0, False, False, True
+        self.kept = NOTHING_KEPT
+
     def remove_strings(self, dots: list[Dot]) -> None:
         self.removed_strings.update(dots)
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
-    def remove_copies(self, cells: list[Cell]) -> None:
-        """Remove what the events of these cells have left for them in an expired generation."""
+    def remove_copies(self, cells: list[Cell]) -> list[tuple[bytes, Actor, int]]:
+        """Remove what the events of these cells have left for them in an expired generation. Returns those places."""
+        places = [(cell.name, cell.actor, cell.counter + 2) for cell in cells]
         if self.found.expired:
-            self._removed_copies.update([(cell.name, cell.actor, cell.counter + 2) for cell in cells])
+            self._removed_copies.update(places)
+        return places
 
     def note_edit_of(self, strings: list[Sibling]) -> None:
         """A second round or a retry of their puts, or of a delete before them, must not undo the edit."""

@@ -327,8 +327,27 @@ class CellWrite:
 
     def _remove(self, change: Change, cells: list[Cell]) -> Outcome:
         score = self._value(cells) if change.value == b"" else None
-        self._reset(change.name, [])
+        if change.value == b"" and self._has_expired(change.name):
+            self._take(change.name)
+        else:
+            self._reset(change.name, [])
         return read.score_of(score) if isinstance(score, float) else 1
+
+    def _has_expired(self, name: bytes) -> bool:
+        """True if the key keeps expired cells of this name."""
+        event = self.event
+        return event.merges and not event.cleared and bool(read.cells_of(event.found.expired, name))
+
+    def _take(self, name: bytes) -> None:
+        """Remove what lives under this name, for a client. Expired values stay: no client has got them, and the other
+        side of a partition may have prolonged them."""
+        event, cells = self.event, self._at(name)
+        event.seen_marks += marks_for([cell for cell in cells if cell.actor != self._actor])
+        event.remove_copies(cells)
+        if name == read.COUNTER:
+            event.remove_strings([one.dot for one in self._siblings])
+            self._siblings = []
+        self._written[name], self._shown, self.changed = [], None, True
 
     def _set_lifetime(self, expiry_ms: CellValue) -> int:
         assert isinstance(expiry_ms, int)
@@ -484,15 +503,18 @@ class CellWrite:
         self.event.taken += map(name_of_put, self._siblings[-1:])
         if change.value is None:
             self._clear_taken()
+            return strings[-1].value if strings else None
+        assert isinstance(change.value, bytes)
+        if self._has_expired(read.COUNTER) and len(self._now()) == len(self._at(read.COUNTER)):
+            self._take(read.COUNTER)
+            self.event.forget_lifetime()
         else:
-            assert isinstance(change.value, bytes)
             self._clear()
-            self._write_string(change.value)
+        self._write_string(change.value)
         return strings[-1].value if strings else None
 
     def _clear_taken(self) -> None:
-        """Remove the string or counter that a client takes. Expired values stay: no client has got them, and the other
-        side of a partition may have prolonged them."""
+        """Remove the string or counter that a client takes."""
         event, sums = self.event, self._at(read.COUNTER)
         if not event.merges or event.cleared or len(self._now()) > len(sums):
             self._clear()
@@ -501,15 +523,14 @@ class CellWrite:
         elif not event.found.expired and not event.expired_strings():
             self._clear()
         else:
-            event.seen_marks += marks_for(sums)
-            event.remove_strings([one.dot for one in self._siblings])
-            self._siblings, self._written[read.COUNTER], self._shown, self.changed = [], [], None, True
+            self._take(read.COUNTER)
 
     def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
         event, clock = self.event, context.clock
         strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
-        gone = [cell for cell in cells if covers(clock, *cell.dot)]
-        kept = [cell for cell in cells if not covers(clock, *cell.dot)]
+        gone = [cell for cell in cells if covers(clock, *cell.dot) and cell.time >= context.since]
+        copies = event.remove_copies(gone)
+        kept = [cell for cell in cells if cell not in gone and place_of(cell) not in copies]
         marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
         if not strings and not gone and not marks:
             self._note_taken(context.ended)
@@ -517,7 +538,6 @@ class CellWrite:
         if not event.merges and (gone or marks):
             raise CallerError("the bucket or the feature level has changed since the key was read")
         event.seen_marks += marks
-        event.remove_copies(gone)
         event.taken += map(name_of_put, strings)
         for mark in marks:
             run = (name, mark.actor, mark.run)

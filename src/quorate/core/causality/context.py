@@ -63,7 +63,9 @@ def context_token(context: Context) -> bytes:
     shown, operations = context.shown, context.operations
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         shown = shown[: CONTEXT_ENTRIES_MAX - len(clock)]
-    if operations:
+    if context.since:
+        fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations, context.since))
+    elif operations:
         fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations))
     elif shown is not None:
         fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown))
@@ -104,6 +106,8 @@ def _with_marks(context: Context, shown: tuple[Actor, ...] | None, without: byte
     """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     rest: tuple[object, ...] = (shown, context.operations) if context.operations else () if shown is None else (shown,)
+    if context.since:
+        rest = (shown, context.operations, context.since)
     while True:
         encoded = _encode((context.clock, context.time, context.key_hash, context.ended, marks, *rest))
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:

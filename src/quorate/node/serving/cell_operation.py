@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
 from quorate.core.causality.actor import ACTOR_MAX, remembers
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
+from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
@@ -52,6 +52,7 @@ from quorate.node.serving.live_buckets import RETIRED
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
+from quorate.node.serving.rules import rules_of
 from quorate.node.serving.turn_rules import (
     Refusal,
     barred_drains,
@@ -174,7 +175,7 @@ class CellOperation:
         if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
             self._read(bucket, placement)
             return
-        rules = self._rules(bucket, placement)
+        rules = rules_of(coordinator, key, bucket, placement)
         try:
             found = self._with(coordinator.held(key, placement, plan), self._read_records)
             if is_long(self._changes[0]) and self._rehearses(found, rules):
@@ -285,15 +286,6 @@ class CellOperation:
 
     def _has_turn(self) -> bool:
         return self._turn is not None and self._turn.is_held
-
-    def _rules(self, bucket: BucketView, placement: Placement) -> Rules:
-        peers = self._coordinator.peers
-        rules = Rules(bucket.ttl_ms, self._coordinator.view.level)
-        rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
-        rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
-        rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
-        rules.seen_changes = partial(self._coordinator.storage.records.recent.highest_count, self._key)
-        return rules
 
     def _rehearses(self, found: Previous, rules: Rules) -> bool:
         """True if the long write is first worked out in steps. The operation then starts again. Raises `Overloaded`."""

@@ -14,7 +14,7 @@ from quorate.core.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, 
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import Record
 from quorate.node.serving.batch import Batch, Batched
-from quorate.node.serving.get_operation import GetOperation, GetReply, outcome_of, result_of
+from quorate.node.serving.get_operation import GetOperation, GetReply, outcome_of, result_of, without_unread
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.view import BucketView, Placement
 
@@ -44,7 +44,9 @@ class BatchedGet(Batched):
         return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
     def answer(self, coordinator: Coordinator, now_ms: int) -> None:
-        result = result_of(self.record, self.key, now_ms, False)
+        result = without_unread(
+            coordinator, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms
+        )
         coordinator.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 

@@ -26,6 +26,7 @@ from quorate.core.causality.dotted_version_vectors import (
     resolve_last_write_wins,
     sync,
 )
+from quorate.core.causality.unread import context_without_unread
 from quorate.core.envelope import digest_of
 from quorate.core.errors import DamagedRecord, PeerError, StorageError
 from quorate.core.generations import holds_values
@@ -35,9 +36,11 @@ from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
 from quorate.core.pages.missing import PagesMissing
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.core.record import Record, encode_record
+from quorate.core.record_types import TOMBSTONE, Lifetime
 from quorate.core.registers import is_being_written
 from quorate.core.store import Failure, GetRequest, GetResult, got
 from quorate.node.serving.request_outcomes import RequestOutcomes
+from quorate.node.serving.rules import rules_of
 from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.view import BucketView, Placement
 
@@ -71,6 +74,30 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
         context = context_of(record, name) if serialised else client_context(record, name)
         return GetResult(context, live_siblings(record, now_ms))
     return got(record, name, now_ms, not serialised)
+
+
+def without_unread(
+    coordinator: Coordinator, key: bytes, record: Record | None, result: GetResult, now_ms: int
+) -> GetResult:
+    """`result_of` an always-writable key, with a context that spares what has expired here and may live elsewhere."""
+    if record is None or not _may_hide_expired(record, result):
+        return result
+    bucket = coordinator.view.bucket_of(key)
+    rules = rules_of(coordinator, key, bucket, bucket.placement_of(key))
+    if bucket.serialised or not (rules.has_other_regions or rules.apart_since_ms):
+        return result
+    return GetResult(context_without_unread(result.context, record, now_ms, rules), result.siblings, result.collection)
+
+
+def _may_hide_expired(record: Record, result: GetResult) -> bool:
+    """False for the usual records, without looking at each cell."""
+    cells = record.cells
+    if len(cells) < 2:
+        return len(result.siblings) < len(record.siblings)
+    lifetime = cells[0].value
+    if type(lifetime) is not Lifetime or lifetime.keeps_expired or not cells[1].name:
+        return True
+    return not result.found or any(one.time < lifetime.since and one.kind != TOMBSTONE for one in record.siblings)
 
 
 def outcome_of(result: GetResult) -> str:
@@ -429,7 +456,9 @@ class GetOperation(GetTally):
             return DONE
         if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
             record = resolve_last_write_wins(record)
-        result = result_of(record, self.key, self.coordinator.ports.clock.wall_ms(), self.bucket.serialised)
+        now_ms = self.coordinator.ports.clock.wall_ms()
+        result = result_of(record, self.key, now_ms, self.bucket.serialised)
+        result = without_unread(self.coordinator, self.key, record, result, now_ms)
         siblings, collection = result.siblings, result.collection
         if (
             not siblings

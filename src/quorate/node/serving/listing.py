@@ -69,7 +69,7 @@ from quorate.core.record import decode_record
 from quorate.core.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest
 from quorate.core.users import covers
 from quorate.node.peers.gather import Answers, GatherOperation
-from quorate.node.serving.get_operation import NO_ROOM, result_of
+from quorate.node.serving.get_operation import NO_ROOM, result_of, without_unread
 from quorate.node.serving.replica import Replica
 from quorate.node.storage.record_cache import Stored
 
@@ -390,7 +390,9 @@ class Listing:
         bucket = coordinator.view.bucket(name)
         if bucket.shows_one:
             record = resolve_last_write_wins(record)
-        return result_of(record, stored_key, coordinator.ports.clock.wall_ms(), bucket.serialised)
+        now_ms = coordinator.ports.clock.wall_ms()
+        result = result_of(record, stored_key, now_ms, bucket.serialised)
+        return without_unread(coordinator, stored_key, record, result, now_ms)
 
     def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""

@@ -6,7 +6,9 @@ from collections.abc import Callable
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import before_each
+from quorate.core.causality.unread import PAGED, has_paged_before
 from quorate.core.causality.version_vectors import descends, join
+from quorate.core.errors import CallerError
 from quorate.core.pages import layout, mark_trees, puts
 from quorate.core.pages.layout import is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
@@ -52,6 +54,8 @@ class PagedPuts:
         if puts.is_done(record, request, last_write_wins):
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
+        if context is not None and context.since and has_paged_before(record, context.since):
+            raise CallerError(PAGED)
         replaced = puts.replaced_by(record, context, last_write_wins)
         has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
         if descends(replaced, record.clock) and not has_marks:

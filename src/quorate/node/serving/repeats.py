@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
 from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
@@ -41,10 +43,11 @@ _CALL_MS_MIN: Final = 2_000
 
 def needs_read(request: PutRequest, placement: Placement) -> bool:
     """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
-    counters that the context lacks."""
+    counters that the context lacks, or the expired values that it spares."""
     if not placement.coordinates:
         return False
-    return is_repeat(request) or (request.context is not None and PARTIAL in request.context.marks)
+    context = request.context
+    return is_repeat(request) or (context is not None and (PARTIAL in context.marks or context.since > 0))
 
 
 def is_repeat(request: PutRequest) -> bool:
@@ -60,7 +63,9 @@ def judge(
         if record is None:
             return Failure("unknown", FORGOTTEN)
         seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
-        result = PutResult(put_context(unread(record, seen), seen, None, key_hash(key)), len(record.siblings))
+        context = put_context(unread(record, seen), seen, None, key_hash(key))
+        since = 0 if request.context is None else request.context.since
+        result = PutResult(replace(context, since=since), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):
         return Failure("unknown", BESIDE_CELLS)

@@ -40,6 +40,7 @@ from quorate.core.causality.dotted_version_vectors import (
     without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
+from quorate.core.causality.unread import clock_before, strings_before, with_unread, without_strings
 from quorate.core.causality.version_vectors import descends, end_of_block
 from quorate.core.cells import has_names
 from quorate.core.changes import PATCH, Change
@@ -83,6 +84,7 @@ _NO_TOTALS: Final = (
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
+_OLDER: Final = "this node lacks the version that was read, which has expired values to spare; read the key again"
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
@@ -110,12 +112,18 @@ def _result_beside_others(
     return PutResult(put_context(new, replaced, own, name), count)
 
 
+def _sparing(result: PutResult, since: int) -> PutResult:
+    """Its writer has not seen what had expired at its read (`Context.since`)."""
+    return replace(result, context=replace(result.context, since=since)) if since else result
+
+
 def _ended_before(record: Record, marker: int, request: PutRequest, seen: Context | None, name: int) -> Coordinated:
     """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
     if not request.repeated:
         raise CallerError(ENDED)
     context = put_context(record, {} if seen is None else seen.clock, None, name)
-    return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, False
+    result = _sparing(PutResult(context, len(record.siblings)), 0 if seen is None else seen.since)
+    return result, encode_record(record), marker, NO_PREVIOUS, False
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
@@ -230,6 +238,8 @@ class NewVersions:
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """The context with which a put is made. Raises `CallerError`."""
+        if seen.since and (record is None or not descends(record.clock, seen.clock)):
+            raise CallerError(_OLDER)
         if seen.marks or (record is not None and record.cells):
             self._refuse_inexact(record, seen)
         if self._view.level < NAMED_PUTS_LEVEL:
@@ -262,7 +272,8 @@ class NewVersions:
             context = client_context(record, name)
         else:
             context = put_context(record, {} if seen is None else seen.clock, done, name)
-        return PutResult(context, len(record.siblings)), encode_record(record), marker, NO_PREVIOUS, replaces_all
+        result = _sparing(PutResult(context, len(record.siblings)), 0 if seen is None else seen.since)
+        return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
 
     def _add(
         self,
@@ -285,6 +296,7 @@ class NewVersions:
         record, marker, previous_digest = found
         context = here = context_of(record)
         vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
+        since = 0 if seen is None else seen.since
         if seen is not None:
             if record is not None:
                 seen = with_all_attempts(record, seen)
@@ -293,20 +305,20 @@ class NewVersions:
                 vouched = vouched and remembers(marker, here.clock, seen.clock)
             context = join_contexts(here, seen) if replaces_all else seen
         replaced = context.clock if keeps_cells is None else keeps_cells
-        if not vouched:
-            marker = actor = self._epochs.mint()
-        elif record is None or (replaces_all and keeps_cells is None):
-            actor = marker
-        else:
-            actor = unobstructed(marker, record, replaced) or self._epochs.mint()
-        if here.clock.get(actor, 0) > _COUNTER_MAX:
-            actor = self._epochs.mint()  # Nobody has counted so far: a peer has made that up.
+        unread = strings_before(record, since) if since and record is not None and not replaces_all else []
+        replaced = clock_before(unread, replaced) if unread else replaced
+        actor, marker = self._actor_of_put(
+            record, marker if vouched else 0, None if replaces_all and keeps_cells is None else replaced
+        )
         time = self._hybrid_clock.tick(self._clock.wall_ms(), max(here.time, context.time))
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
-        new = update(record, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        read = record if record is None or not unread else without_strings(record, unread)
+        new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
+        if since and record is not None:
+            new = with_unread(new, record, since, unread, (actor, new.clock[actor]))
         before = () if record is None else record.cells
         if (before or context.marks) and writes_level_2(record, self._view.level):
             new = Record(
@@ -314,8 +326,18 @@ class NewVersions:
             )
         if len(new.siblings) == 1 and not new.cells:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
-        result = _result_beside_others(record, new, actor, replaced, name)
+        result = _sparing(_result_beside_others(record, new, actor, replaced, name), since)
         return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
+        """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
+        if record is None or not marker:
+            marker = self._epochs.mint()
+            return marker, marker
+        actor = marker if replaced is None else unobstructed(marker, record, replaced)
+        if not actor or record.clock.get(actor, 0) > _COUNTER_MAX:  # Nobody has counted so far: a peer made that up.
+            actor = self._epochs.mint()
+        return actor, marker
 
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool

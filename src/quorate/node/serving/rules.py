@@ -1,0 +1,22 @@
+"""The `Rules` for a key, from its coordinator's view of the cluster."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
+from quorate.node.view import BucketView, Placement
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+
+def rules_of(coordinator: Coordinator, key: bytes, bucket: BucketView, placement: Placement) -> Rules:
+    peers = coordinator.peers
+    rules = Rules(bucket.ttl_ms, coordinator.view.level)
+    rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
+    rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
+    rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
+    rules.seen_changes = partial(coordinator.storage.records.recent.highest_count, key)
+    return rules

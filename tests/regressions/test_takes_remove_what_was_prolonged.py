@@ -1,0 +1,116 @@
+"""One region prolongs a key. Before that arrives, the other sees it expire, and takes or replaces what it sees."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, MEMBERS, US, Regions
+from tests.unit.exchange_cluster import stored_key
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key, race
+
+CASES: list[tuple[str, str, str, Any]] = [
+    ("INCRBY @ 100", "GETSET @ 0", "GET @", b"100"),
+    ("INCRBY @ 100", "INCR @; GETSET @ 0; INCRBY @ 2", "GET @", b"102"),
+    ("INCRBY @ 100", "INCR @; SET @ 0 GET; INCR @; GETSET @ 0", "GET @", b"100"),
+    ("ZINCRBY @ 100 a", "ZINCRBY @ 1 a; ZPOPMIN @", "ZSCORE @ a", b"100"),
+    ("ZADD @ 100 a", "ZINCRBY @ 1 a; ZPOPMIN @", "ZSCORE @ a", b"100"),
+    ("INCRBY @ 100", "INCR @; RENAME @ @x", "GET @", b"100"),
+    ("HINCRBY @ a 100", "HINCRBY @ a 1; RENAME @ @x", "HGET @ a", b"100"),
+    ("PFADD @ a b c", "PFADD @ d; RENAME @ @x", "PFCOUNT @", 3),
+    ("INCRBY @ 100", "INCR @; KV.DEL @ CTX ?", "GET @", b"100"),
+    ("INCRBY @ 100", "KV.DEL @ CTX ?", "GET @", b"100"),
+    ("INCRBY @ 100", "INCR @; KV.PUT @ 0 CTX ?; INCR @; KV.PUT @ 5 CTX ?", "GET @", b"105"),
+    ("INCRBY @ 100", "INCR @; KV.PUT @ 0 CTX ?; KV.PUT @ 5 CTX !", "GET @", b"105"),
+    ("SADD @ a", "SADD @ b; KV.DEL @ CTX ?", "SMEMBERS @", [b"a"]),
+    ("PFADD @ a b c", "PFADD @ d; KV.DEL @ CTX ?", "PFCOUNT @", 3),
+]
+
+
+def run(cluster: Any, node: int, number: int, lines: str) -> Any:
+    """`?` stands for the context of a read, and `!` for the reply to the command before."""
+    reply = b""
+    for line in on_key(number, lines).split("; "):
+        if "?" in line:
+            reply = cluster.call(node, on_key(number, "KV.GET @"))[0]
+        reply = cluster.call(node, line[:-1] + reply.decode() if line[-1] in "?!" else line)
+    return reply
+
+
+def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST @") -> None:
+    cluster.call(EU, on_key(number, f"{creation}; PEXPIRE @ 2000; wait 1950"))
+    assert cluster.call(US, on_key(number, f"{change}")) == 1
+    assert cluster.call(EU, on_key(number, "wait 50; EXISTS @")) == 0
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_what_no_client_has_seen_stays(conflicts: str) -> None:
+    cluster = Regions()
+    cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
+    found = []
+    for number, (creation, writes, read, _) in enumerate(CASES):
+        prolong(cluster, number, creation)
+        assert not isinstance(run(cluster, EU, number, writes), Exception), writes
+        found.append([cluster.call(node, on_key(number, f"wait 1000; {read}")) for node in (EU, US)])
+    assert found == [[case[3]] * 2 for case in CASES]
+
+
+def test_without_an_extension_nothing_returns() -> None:
+    cluster = Regions()
+    found = []
+    for number, (creation, writes, read, _) in enumerate(CASES):
+        prolong(cluster, number, creation, "EXISTS @")
+        run(cluster, EU, number, writes)
+        found.append(cluster.call(US, on_key(number, f"wait 1000; {read}")))
+    assert found == [b"0", b"2", b"0", None, None, None, None, 0, None, None, b"5", b"5", [], 0]
+
+
+@pytest.mark.parametrize("creation", ["SET @ milk", "KV.PUT @ milk OP 7"])
+@pytest.mark.parametrize(
+    ("writes", "values"),
+    [
+        ("KV.PUT @ tea CTX ?; KV.PUT @ eggs CTX ?", [b"milk", b"eggs"]),
+        ("KV.PUT @ tea CTX ?; KV.PUT @ eggs CTX !", [b"milk", b"eggs"]),
+        ("KV.DEL @ CTX ?", [b"milk"]),
+        ("INCR @; KV.DEL @ CTX ?", [b"milk"]),
+    ],
+)
+def test_a_context_leaves_a_string_that_had_expired(creation: str, writes: str, values: list[bytes]) -> None:
+    cluster = Regions()
+    prolong(cluster, 0, creation)
+    run(cluster, EU, 0, writes)
+    assert [row[0] for row in cluster.call(US, on_key(0, "wait 1000; KV.GET @"))[1]] == values
+
+
+def test_a_context_across_a_partition_and_what_stays_of_it() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, "SET @ milk EX 2"))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.first, on_key(0, "PERSIST @; wait 2500"))
+    for _ in range(20):
+        run(cluster, cluster.second, 0, "KV.PUT @ tea CTX ?; PEXPIRE @ 5")
+        cluster.world.run(10)
+    record = cluster.nodes[cluster.second].storage.records.previous(stored_key(cluster, b"{k}0"))[0]
+    assert (len(record.siblings), len(record.clock)) == (2, 2)
+    cluster.heal()
+    assert cluster.call(cluster.second, on_key(0, "wait 5000; GET @")) == b"milk"
+
+
+def test_a_context_is_refused_for_a_large_collection_until_no_extension_can_arrive() -> None:
+    cluster = Regions()
+    prolong(cluster, 0, f"SADD @ {MEMBERS}", "EXISTS @")
+    assert isinstance(run(cluster, EU, 0, "SADD @ b; KV.DEL @ CTX ?"), Exception)
+    assert run(cluster, EU, 0, "SCARD @") == 1
+    cluster.world.run(10_000)
+    assert run(cluster, EU, 0, "KV.DEL @ CTX ?; SCARD @") == 0
+
+
+@pytest.mark.parametrize("drain", ["GETDEL @", "GETSET @ 0"])
+def test_drains_and_increments_in_one_event_beside_an_expired_counter(drain: str) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, "INCRBY @ 100; PEXPIRE @ 5; wait 10; INCR @"))
+    lines = ["INCRBY @ 2", "INCRBY @ 4", drain, "INCRBY @ 8", drain, "INCRBY @ 16"]
+    replies = race(cluster, *[(0, cluster.first, on_key(0, line)) for line in lines])
+    taken = [int(reply) for reply in replies if isinstance(reply, bytes)]
+    assert sum(taken) + int(cluster.call(cluster.second, on_key(0, "GET @")) or 0) == 31
