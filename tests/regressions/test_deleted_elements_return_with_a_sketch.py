@@ -145,3 +145,13 @@ def test_a_clock_that_steps_back_before_the_partition() -> None:
     cluster.ports[cluster.first].skew_ms -= 20_000
     cluster.on_both_sides("DEL b:{k}", f"{add(50, 3_000)}; wait 30000; {add(3_000, 3_050)}")
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") == count(50, 3_050)
+
+
+def test_a_second_context_is_refused_too() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, add(0, 5))
+    context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
+    cluster.call(cluster.first, add(5, 10))
+    context = cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {context}; KV.GET b:{{k}}")[0].decode()
+    cluster.call(cluster.first, f"{add(10, 3_000)}; wait 7000; {add(10, 11)}")
+    assert isinstance(cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {context}"), Exception)

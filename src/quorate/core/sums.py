@@ -273,7 +273,8 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
 
 def outgrows_log(record: Record, seen: Context) -> bool:
     """True if a sketch has grown since the read `seen`, and its log no longer tells by what."""
-    read = {(mark.name, mark.actor, mark.run): mark for mark in seen.marks if mark.name == HYPERLOGLOG}
+    marks = sorted([mark for mark in seen.marks if mark.name == HYPERLOGLOG], key=_time)
+    read = {(mark.name, mark.actor, mark.run): mark for mark in marks}  # A run's total follows its earlier reset.
     logged = list(filter(has_log, cells_of(record.cells, HYPERLOGLOG)))
     resets = counting_marks(record.cells, 0) if logged else {}
     for cell in logged:
