@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -94,6 +95,62 @@ def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int, l
     assert not wrong
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("one", "other", "right"),
+    [
+        ("ZDIFFSTORE @ 2 @ @d", "ZUNIONSTORE @ 1 @ WEIGHTS 0.5", {(1, 1, "k=10"), (1, 2, "k=10")}),
+        ("ZRANGESTORE @ @ -1 -1", "ZUNIONSTORE @ 1 @ WEIGHTS 0.5", {(1, 1, "k=10"), (1, 2, "k=10")}),
+        ("ZDIFFSTORE @ 2 @ @d", "ZUNIONSTORE @ 2 @ @d", {(1, 3, "k=20 m=1 n=2"), (1, 3, "k=20")}),
+        ("ZRANGESTORE @ @ 1 -1", "ZRANGESTORE @ @ 1 -1", {(1, 0, ""), (0, 1, "")}),
+        (HALVE, "ZUNIONSTORE @ 1 @ WEIGHTS 3", {(3, 3, "k=30 m=18 n=6"), (3, 2, "k=30 m=16 n=2")}),
+    ],
+)
+def test_stores_of_one_key_run_one_after_the_other(conflicts: str, one: str, other: str, right: set[Any]) -> None:
+    cluster, found = Cluster(f"conflicts={conflicts}"), set()
+    for number in range(16):
+        cluster.call(cluster.first, on_key(number, SCORES))
+        sent = (8, cluster.second, on_key(number, one)), (number, cluster.fallback, on_key(number, other))
+        found.add((*race(cluster, *sent), held(cluster, cluster.first, number)))
+    assert found == right
+
+
+def test_many_stores_of_one_key_all_get_their_turn() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, SCORES))
+    servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
+    clients = [resp_session.Session(server=server) for server in servers for _ in range(40)]
+    for client in clients:
+        client.connection.data_received(resp_session.command(*on_key(0, "ZUNIONSTORE @ 2 @ @d").split()))
+    cluster.world.run(5_000)
+    assert [client.replies() for client in clients] == [[3]] * 160
+    assert held(cluster, cluster.first, 0) == "k=20 m=170 n=320"
+
+
+@pytest.mark.parametrize("ttl_s", [0, 300])
+@pytest.mark.parametrize("creation", ["ZADD @d 0 m", "ZADD @d 0 m; ZADD @ 1 m; EXPIRE @ 100"])
+def test_a_store_that_leaves_nothing_spares_the_lifetime_of_the_next_value(ttl_s: int, creation: str) -> None:
+    cluster, found = Cluster(f"ttl={ttl_s}"), set()
+    for number in range(16):
+        cluster.call(cluster.first, on_key(number, creation))
+        storer = resp_session.Session(server=RespServer(cluster.nodes[1], cluster.ports[1], cluster.ports[1]))
+        store = resp_session.command(*on_key(number, "ZDIFFSTORE @ 2 @ @d").split())
+        cluster.world.at(8, partial(storer.connection.data_received, store))
+        cluster.world.run(number)
+        cluster.call(cluster.first, on_key(number, "ZINCRBY @ 5 a; EXPIRE @ 700; wait 100"))
+        found.add((storer.replies()[0], cluster.call(cluster.first, on_key(number, "TTL @"))))
+    assert (0, 700) in found and found <= {(0, 700), (1, 700), (1, ttl_s or -1)}
+
+
+@pytest.mark.parametrize("ttl_s", [0, 300])
+def test_a_store_that_finds_no_key_spares_the_lifetime_of_a_new_string(ttl_s: int) -> None:
+    cluster = Cluster(f"ttl={ttl_s}")
+    for number in range(16):
+        store, put = on_key(number, "SUNIONSTORE @ @ @d"), on_key(number, "SET @ a EX 700")
+        race(cluster, (3, cluster.second, store), (number, cluster.first, put))
+        assert cluster.call(cluster.first, on_key(number, "TTL @")) == 700
+
+
 @pytest.mark.parametrize("more", [0, 300])
 def test_a_store_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
     cluster = Cluster()
@@ -159,7 +216,7 @@ def test_the_result_is_that_of_a_store_into_another_key(level: int, ttl_s: int, 
 
 def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() -> None:
     cluster, found = Cluster(), set()
-    for number in range(1, 15):
+    for number in range(1, 20):
         cluster.call(cluster.first, on_key(number, f"{SETS}; PEXPIRE @ {number}"))
         reply = cluster.call(cluster.second, on_key(number, "SUNIONSTORE @ @ @d; wait 50"))
         found.add((reply, held(cluster, cluster.first, number)))

@@ -39,7 +39,7 @@ from quorate.data.transactions.runner import atomically_across
 T = TypeVar("T")
 
 _ASK_AGAIN_MS: Final = 100
-_NO_TURN: Final = "the coordinator of a key did not answer, and nothing was moved"
+_NO_TURN: Final = "the coordinator of a key did not answer, and nothing was written"
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _IN_BOTH: Final = "the value was copied, and is still in the old key too"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
@@ -72,27 +72,46 @@ async def take_string(session: Session, key: Key, value_of: Callable[[GetResult]
         raise Failed(replace(error.failure, taken=tuple(taken))) from None
 
 
-async def _with_claims(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
+async def in_turn(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
+    """Run `body`, which reads and then writes `key`, with the claim of a target. Waits for it until about `ends_ms`.
+
+    That claim needs no majority and no other region. Without a majority, or once the claim has lapsed, `body` is
+    concurrent with other holders, so its write must be one that merges.
+    """
+    return await _with_claims(session, None, [key], body, ends_ms)
+
+
+async def _with_claims(
+    session: Session, source: Key | None, keys: list[Key], body: Callable[[Session], Operation[T]], ends_ms: float = 0
+) -> T:
     token = int(session.database.random() * 2**53)
     asked: list[Key] = []
     try:
         for key in sorted(keys):  # One order for all moves, so that no two wait for each other.
             asked.append(key)
-            answer = await _ask(session, key, Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token))
-            if isinstance(answer, Failure):
-                raise Failed(
-                    replace(answer, kind="unavailable", message=_NO_TURN) if answer.kind == "unknown" else answer
-                )
+            claim = Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token)
+            answer = await _claim(session, key, claim, ends_ms)
             if key == source and session.coordinates_edits(key):
                 session.claimed = key, answer.context.clock
         result = await body(session)
     except Exception:
         await _release(session, asked, token)
         raise
-    if source not in await _release(session, asked, token) and session.has_written:
+    lasted = await _release(session, asked, token)
+    if source is not None and source not in lasted and session.has_written:
         session.progress = "the value was removed" if len(keys) == 1 else "the value was moved"
         raise Failed(_RACED)
     return result
+
+
+async def _claim(session: Session, key: Key, claim: Change, ends_ms: float) -> PutResult:
+    while isinstance(answer := await _ask(session, key, claim), Failure):
+        if answer.kind == "unknown":
+            raise Failed(replace(answer, kind="unavailable", message=_NO_TURN))
+        if answer.kind != "overloaded" or session.database.clock.monotonic_ms() >= ends_ms or not session.connected:
+            raise Failed(answer)
+        await session.pause(answer.retry_after_ms or _ASK_AGAIN_MS)
+    return answer
 
 
 async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:

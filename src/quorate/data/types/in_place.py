@@ -6,6 +6,9 @@ members that must go. Other members stay untouched. So the command merges with c
 SMOVE do, however busy the key is. From feature level 6, the coordinator also applies a weight to the scores that it
 finds (`core.rescoring`).
 
+Two such commands would not merge: a new score is a new version, which the other's removal spares. So each holds a claim
+on the key from its read to its write (`moves.in_turn`). The claim also holds back changes of the lifetime.
+
 If one write of members cannot express the result, the command replaces the key on condition that it is still as it was
 read, and otherwise begins again.
 
@@ -36,10 +39,11 @@ from quorate.core.changes import (
 )
 from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
 from quorate.core.pages.adoption import HAS_CHANGED, Adoption
-from quorate.core.record_types import Cells
+from quorate.core.record_types import Cells, VersionVector
 from quorate.core.rescoring import RESCORING_LEVEL
 from quorate.core.store import GetResult, PutRequest
-from quorate.data import built_trees, paged_reads
+from quorate.core.turns import takes_turn
+from quorate.data import built_trees, moves, paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, NEVER
 from quorate.data.session import Failed, Session
@@ -107,16 +111,23 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
     """Give the target a collection of this `kind`, and return its size. `kinds`: the types that it may have now."""
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + min(ISOLATED_MS_MAX, session.left_ms() or ISOLATED_MS_MAX)
-    attempts, refused = 0, None
-    while True:
+    attempts = 0
+    last_read: VersionVector | None = None
+
+    async def attempt(session: Session) -> int:
+        nonlocal last_read
         found = await session.get_before_write(target)
         cells.check_type(found, kinds)
+        was_refused, last_read = found.context.clock == last_read, found.context.clock
+        return await _attempt(session, target, kind, source, found, was_refused)
+
+    while True:
         try:
-            return await _attempt(session, target, kind, source, found, found.context.clock == refused)
+            return await moves.in_turn(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.message != HAS_CHANGED:
                 raise
-        attempts, refused = attempts + 1, found.context.clock
+        attempts += 1
         if not session.connected or (attempts >= _ATTEMPTS_MIN and clock.monotonic_ms() >= ends_ms):
             raise Failed(CONTENDED)
         await session.pause(session.database.random() * min(attempts, _BACKOFF_MS_MAX))
@@ -161,13 +172,14 @@ def is_level_6(session: Session) -> bool:
 async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
-    if edit.takes_turn:
-        # This changes nothing. But a write that begins with it takes the key's turn, as SREM does. One that began with
-        # `REMOVE_SEEN` would count as the end of a move, which needs the first region.
-        changes.insert(0, Change(REMOVE, changes[0].name[:1], None, IF_ABSENT))
+    if not changes or edit.takes_turn or takes_turn((changes[0],)):
+        # This changes nothing. But a write that begins with it takes the key's turn at the node that holds the claim,
+        # and has W replicas store what was read. One that began with `REMOVE_SEEN` would count as the end of a move,
+        # which needs the first region.
+        changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
-    # Even without changes, the write restarts the bucket's `ttl`, and has W replicas store what was read.
-    if expires or has_own or not changes or session.store.bucket_properties(key[0]).ttl:
+    # Even without changes, the write restarts the bucket's `ttl`. A key that was created since keeps its lifetime.
+    if expires or has_own or (found.found and session.store.bucket_properties(key[0]).ttl):
         expiry_ms = NEVER if has_own and not is_level_6(session) else BUCKET
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms, IF_KEY_PRESENT))
     outcomes = await cells.change(session, key, changes)

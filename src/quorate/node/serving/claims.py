@@ -8,6 +8,8 @@ holds back other coordinators, and changes of a string's lifetime.
 The source's claim is refused without a turn. Its reply has the clock of a record that includes all earlier takes, and
 the move must read at least that.
 
+A …STORE into one of its sources claims its key as a target (`data.types.in_place`).
+
 Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
 
 A request that has to wait is sent again by the node that it came from. If the coordinator held it, it would seem slow,
@@ -29,6 +31,7 @@ from quorate.core.changes import (
     CLAIM_SOURCE,
     CLAIM_TARGET,
     EXCHANGE,
+    IF_ABSENT,
     PATCH,
     RELEASE,
     REMOVE,
@@ -84,13 +87,14 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     """True if all nodes send `request` to the first usable replica, even if it is slow.
 
     Nodes disagree on which replica is slow. Two coordinators would wait for each other's turns, and below feature level
-    3 they could grant a claim twice or pop a member twice.
+    3 they could grant a claim twice or pop a member twice. The write of a store would wait for its own claim.
     """
     changes = request.changes
     if not changes:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
-    return is_pop or keeps_lifetime(changes) or is_claim(request)
+    is_store = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
+    return is_pop or is_store or keeps_lifetime(changes) or is_claim(request)
 
 
 def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
