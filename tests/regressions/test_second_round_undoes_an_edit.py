@@ -226,6 +226,9 @@ def test_a_retry_at_another_node_returns_in_no_order_of_messages(conflicts: str,
         ("KV.PUT b:{k} v OP 7", "APPEND b:{k} +", b"v+"),
         ("KV.PUT b:{k} v OP 7", "KV.PUT b:{k} new CTX @", b"new"),
         ("KV.DEL b:{k} OP 7", "APPEND b:{k} +", b"+"),
+        ("KV.DEL b:{k} OP 7", "GETSET b:{k} new", b"new"),
+        ("KV.DEL b:{k} OP 7", "INCR b:{k}", b"1"),
+        ("KV.PUT b:{k} 100 OP 7", "INCR b:{k}", b"101"),
     ],
 )
 def test_a_retry_across_a_partition_leaves_a_write_that_has_read_it(
@@ -285,7 +288,7 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("write", ["APPEND b:{k} new", "KV.PUT b:{k} new CTX @"])
+@pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
 def test_the_second_round_of_a_retried_delete_leaves_a_write_that_has_read_it(conflicts: str, write: str) -> None:
     cluster, (editor, other, deleter) = held_back(conflicts)
     cluster.begin(deleter, "KV.DEL b:{k} OP 7")
@@ -313,6 +316,21 @@ def test_the_second_round_of_a_first_attempt_leaves_an_increment_of_its_retry(co
     exchange(cluster, (setter, editor), (editor, setter))
     assert final_values(cluster) == [b"101"]
     assert "UNKNOWN" in str(first.replies()[0])
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_an_increment_and_a_second_round_do_not_each_remove_one_attempt(order: int) -> None:
+    cluster, (editor, *others) = held_back("siblings")
+    first, second = others[::order]
+    retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
+    exchange(cluster, (second, editor), (second, first))  # Its reads find no earlier attempt.
+    cluster.begin(first, "KV.PUT b:{k} 100 OP 7")
+    cluster.waiting[first, second].pop()
+    exchange(cluster, (editor, second), (first, second), (first, editor), (second, editor))
+    increment = cluster.begin(editor, "INCR b:{k}")
+    exchange(cluster, *[(editor, first), (first, editor)] * 4, (editor, second))
+    assert final_values(cluster) == [b"101"]
+    assert increment.replies() == [101] and not isinstance(retry.replies()[0], Exception)
 
 
 def test_a_put_that_a_retry_has_replaced_does_not_remove_the_write_that_ended_the_retry() -> None:

@@ -400,13 +400,15 @@ class CellEvent:
         if not record.siblings:
             return []
         live = [one.dot for one in found.siblings]
+        # The other attempts at a write stay too: the second round of one of them may replace the one that is shown.
+        operations = [one.operation for one in found.siblings if one.operation]
         # Beside a string that lives, an expired one would share its lifetime, and return.
         in_generations = not found.lives or has_names(record.cells) and has_generations(record.cells)  # noqa: RUF021
         siblings = []
         for one in record.siblings:
             if one.dot in self.removed_strings:
                 continue
-            if one.dot in live:
+            if one.dot in live or one.operation in operations:
                 siblings.append(self._with_lifetime(one))
             elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
                 siblings.append(one)

@@ -505,6 +505,7 @@ class CellWrite:
             self._clear_taken()
             return strings[-1].value if strings else None
         assert isinstance(change.value, bytes)
+        self.event.note_edit_of([])  # It may have read a delete.
         if self._has_expired(read.COUNTER) and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
             self.event.forget_lifetime()
