@@ -371,3 +371,30 @@ def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() 
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]
+
+
+def test_the_second_round_of_a_set_leaves_an_increment_of_its_value() -> None:
+    cluster, (editor, other, setter) = held_back("siblings")
+    cluster.begin(other, "SET b:{k} 7")
+    put = cluster.begin(setter, "SET b:{k} 100")
+    exchange(cluster, (other, editor), (setter, editor))
+    increment = cluster.begin(editor, "INCR b:{k}")
+    exchange(cluster, *[(editor, other), (other, editor)] * 6)
+    cluster.waiting[editor, setter].clear()
+    cluster.waiting[other, setter].clear()
+    exchange(cluster, (setter, other), (other, setter))
+    assert increment.replies() == [101] and final_values(cluster)[-1] == b"101"
+    assert "UNKNOWN" in str(put.replies()[0])
+
+
+def test_an_attempt_that_a_partition_holds_back_for_long_stays_hidden() -> None:
+    cluster = SlowLinks("siblings")
+    cluster.part(cluster.first, cluster.fallback)
+    for node in (cluster.first, cluster.second):
+        cluster.call(node, "KV.PUT b:{k} v OP 7")
+    for ports in cluster.ports.values():
+        ports.skew_ms += 3_600_000
+    cluster.call(cluster.second, f"KV.PUT b:{{k}} new CTX {cluster.read(cluster.second)[0]}")
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert cluster.read(cluster.first)[1] == [b"new"]

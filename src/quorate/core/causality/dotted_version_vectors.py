@@ -265,12 +265,12 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool,
     """The names of those writes that may still have a second round or a retry, for a write that builds on them."""
     names = []
     for one in siblings:
-        if not _is_recent(one.time, now_ms):
+        if one.operation and not is_derived(one.operation) and level >= NAMED_OPERATIONS_LEVEL:
+            names.append(name_of_operation(one.operation))  # A partition can hold back an attempt for any time.
+        elif not _is_recent(one.time, now_ms):
             continue
-        if one.operation and is_derived(one.operation):
+        elif is_derived(one.operation):
             names.append(one.operation)
-        elif one.operation and level >= NAMED_OPERATIONS_LEVEL:
-            names.append(name_of_operation(one.operation))
         elif one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND) and not one.origin:
             names.append(name_of_dot(one.actor, one.counter))
     return names
@@ -278,8 +278,6 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool,
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool, level: int) -> Context:
     """`seen`, which also ends the unfinished puts whose values its client has read."""
-    if not _is_recent(seen.time, now_ms):
-        return seen
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
     # In other cases, a value that is gone here was replaced with a context, and that write has named it.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
@@ -291,7 +289,7 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
         names += unfinished_puts(held, now_ms, last_write_wins, level)
         if counter and not held:
             lacks_one = True
-            if may_have_lost or known.get(actor, 0) < counter:
+            if (may_have_lost or known.get(actor, 0) < counter) and _is_recent(seen.time, now_ms):
                 names.append(name_of_dot(actor, counter))
     if lacks_one and level >= NAMED_OPERATIONS_LEVEL:
         names += map(name_of_operation, seen.operations)

@@ -19,7 +19,7 @@ them so, the coordinator sends the put once more, before it answers the client (
   what the put had to replace is marked as replaced. If that something is earlier, the put is done once more. So is
   a put that has lost by its time to a value that it has to replace, even if cells were changed since, and one that was
   replaced by a late attempt, which only a value that it has to replace keeps hidden.
-- *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node held one beside cells,
+- *Nothing at all*, if somebody has replaced or deleted another attempt at it, or a node held it beside cells,
   which may be newer. Its outcome is unknown.
 
 A new event has the name of the put (`name_of_put`). GETDEL, GETSET and RENAME record the names of the values that they
@@ -55,7 +55,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.core.causality.cells import before_each
-from quorate.core.causality.dotted_version_vectors import context_of, has_operation, latest_of, lists_as_ended
+from quorate.core.causality.dotted_version_vectors import (
+    context_of,
+    has_operation,
+    latest_of,
+    lists_as_ended,
+    name_of_put,
+    winner,
+)
 from quorate.core.causality.version_vectors import covers
 from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
@@ -99,10 +106,17 @@ def told(flags: int, own: Record, merged: Record, body: bytes, last_write_wins: 
     others = beside(own.siblings[0], merged, last_write_wins, held.clock) if len(own.siblings) == 1 else None
     if others is None:
         return None
-    operation = own.siblings[0].operation
-    if has_names(merged.cells) and has_operation(held, operation) is not None:
-        others = replace(others, ended=latest_of((*others.ended, operation)))
+    if has_names(merged.cells) and (name := _built_on(own.siblings[0], held)):
+        others = replace(others, ended=latest_of((*others.ended, name)))
     return others, b""
+
+
+def _built_on(own: Sibling, held: Record) -> int:
+    """The name of the put `own`, if the cells in `held` may have been added to its value; otherwise 0."""
+    if has_operation(held, own.operation) is not None:
+        return own.operation
+    is_shown = own.kind != TOMBSTONE and bool(held.siblings) and winner(held.siblings).dot == own.dot
+    return name_of_put(own) if is_shown and latest_time(held.cells) > own.time else 0
 
 
 def _drops_a_lifetime(own: Record, held: Record) -> bool:
