@@ -49,5 +49,6 @@ def test_trees_stay_until_the_other_region_has_caught_up(reason: str, monkeypatc
 
     before = trees(cluster, third)
     cluster.wait(hours=2)
+    cluster.pass_time_in_touch()
     count(cluster, third, range(1, 2), 1)
     assert trees(cluster, third) < before

@@ -88,8 +88,7 @@ def test_the_log_and_older_sketches_go_when_no_reset_can_be_under_way() -> None:
     cluster.call(cluster.first, add(0, 5))
     cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
     assert len(sketch_sizes(cluster)) == 2
-    for node in cluster.nodes.values():
-        node.peers._unusable_ms -= 600_000
+    cluster.pass_time_in_touch()
     assert cluster.call(cluster.first, f"wait 2000; {add(0, 1)}") == 0
     (size,) = sketch_sizes(cluster)
     assert size < REGISTERS + SHORT_LOG_BYTES and cluster.call(cluster.second, "PFCOUNT b:{k}") == count(0, 3_000)

@@ -89,11 +89,11 @@ STORIES = {
         ["2", "1"],
         ["0"],
     ),
-    "a sketch survives a concurrent delete": (
+    "only the new element survives a concurrent delete": (
         "siblings",
         ["1 1-2: PFADD a → 1", "2 3-4 eu: PFADD b → 1", "2 3-4 us: DEL → 1", "3 7-8: PFCOUNT"],
-        ["2", "1"],
-        ["3"],
+        ["1"],
+        ["2", "3"],
     ),
     "a sketch does not survive an earlier delete": (
         "siblings",

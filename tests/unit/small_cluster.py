@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from quorate.core.buckets import BucketProperties, BucketTable, copies_for, table_with
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Message
@@ -315,6 +316,11 @@ class SmallCluster:
 
     def _count(self, member: int, peer: int, what: str) -> None:
         self.frames[member, peer, what] = self.frames.get((member, peer, what), 0) + 1
+
+    def pass_time_in_touch(self) -> None:
+        """As if all connections had been up for ten more minutes, without running the timers of that time."""
+        for node in self.nodes.values():
+            node.peers._unusable_ms -= EXPIRED_KEPT_MS
 
     def wait(self, hours: float) -> None:
         """Let the wall clocks go on without running through all the virtual time between."""

@@ -47,9 +47,9 @@ def test_a_known_element_is_added_again_if_the_coordinator_has_missed_a_delete(c
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_known_element_does_not_undo_a_concurrent_delete(conflicts: str) -> None:
+def test_a_known_element_alone_survives_a_concurrent_delete(conflicts: str) -> None:
     cluster = Cluster(f"conflicts={conflicts} ttl=100")
     cluster.call(cluster.first, "PFADD b:k a b c")
     cluster.on_both_sides("DEL b:k", "PFADD b:k a")
-    assert cluster.call(cluster.second, "EXISTS b:k") == 0
-    assert cluster.call(cluster.first, "PFADD b:k d; PFCOUNT b:k") == 1
+    assert cluster.call(cluster.second, "PFCOUNT b:k") == 1
+    assert cluster.call(cluster.first, "PFADD b:k d; PFCOUNT b:k") == 2
