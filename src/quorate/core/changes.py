@@ -11,7 +11,13 @@ from msgspec import Meta
 
 from quorate.core import rescoring
 from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
-from quorate.core.limits import CHANGES_MAX, CHANGES_PER_MS_MIN, CHANGES_PER_TURN_MAX, RECORD_BYTES_MAX
+from quorate.core.limits import (
+    CHANGES_MAX,
+    CHANGES_PER_MS_MIN,
+    CHANGES_PER_TURN_MAX,
+    CONTENT_TYPE_BYTES_MAX,
+    RECORD_BYTES_MAX,
+)
 from quorate.core.ranges import Amount, Body
 from quorate.core.record_types import CellName, CellValue
 
@@ -28,8 +34,8 @@ RAISE: Final = 3
 CLEAR: Final = 4
 """Remove everything that is there, of whatever type. The name is not used. Answered by 1 if there was anything."""
 EXCHANGE: Final = 5
-"""Replace everything by the string `value`, or by nothing if that is None. The name is not used. Answered by the string
-that was there, or None."""
+"""Replace everything by the string `value`, or by nothing if that is None. The name is empty, except in `new_string`.
+Answered by the string that was there, or None."""
 WITHDRAW: Final = 6
 """Remove `value`, which a client has read in the cell, or in a string if the name is `core.cells.COUNTER`, and has put
 elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is. Answered by
@@ -99,6 +105,11 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 DELETE: Final = (Change(CLEAR, b""),)
 """Everything that a key holds."""
+ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
+"""As the first change of a request in an always-writable bucket: take the key's turn, and refuse the request with
+`WrongType` if the key exists. It changes nothing, and no key there is a list. Coordinators of all releases do this."""
+NEW_STRINGS_LEVEL: Final = 6
+"""The feature level that `new_string` needs."""
 KEEP: Final = Change(KEEP_LIFETIME, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 Outcome = Amount | Body | None
@@ -117,6 +128,16 @@ def patch(offset: int, value: bytes, bytes_max: int) -> tuple[Change, ...]:
 def place_in(change: Change) -> tuple[int, int]:
     """The `offset` and `bytes_max` of a `patch`."""
     return _PLACE.unpack(change.name[1:])
+
+
+def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
+    """Create a string unless the key exists. Its lifetime does not apply to concurrent strings."""
+    return ONLY_IF_ABSENT, Change(EXCHANGE, COUNTER + content_type.encode(), value)
+
+
+def content_type_in(change: Change) -> str:
+    """Of an `EXCHANGE`."""
+    return change.name[1:].decode(errors="replace")[:CONTENT_TYPE_BYTES_MAX]
 
 
 def keeps_lifetime(changes: tuple[Change, ...]) -> bool:

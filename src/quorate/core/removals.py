@@ -19,7 +19,17 @@ from typing import Final
 
 from quorate.core.causality.actor import member_of
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADOPT, CLEAR, EXCHANGE, REMOVE, REMOVE_SEEN, WITHDRAW, Change, keeps_lifetime
+from quorate.core.changes import (
+    ADOPT,
+    CLEAR,
+    EXCHANGE,
+    ONLY_IF_ABSENT,
+    REMOVE,
+    REMOVE_SEEN,
+    WITHDRAW,
+    Change,
+    keeps_lifetime,
+)
 from quorate.core.store import PutRequest
 
 NEEDS_REPLICA: Final = (
@@ -44,7 +54,7 @@ def is_removal(request: PutRequest) -> bool:
         return True
     if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
         return True
-    return any(_removes(change.action) for change in changes)
+    return any(_removes(change.action) and change != ONLY_IF_ABSENT for change in changes)
 
 
 def _removes(action: int) -> bool:
@@ -60,7 +70,7 @@ def _expires(request: PutRequest) -> bool:
     changes = request.changes
     if not changes:
         return request.ttl_ms > 0 or request.expiry_ms > 0
-    action = changes[0].action
+    action = changes[1 if len(changes) > 1 and changes[0] == ONLY_IF_ABSENT else 0].action
     return action in (CLEAR, EXCHANGE) and (keeps_lifetime(changes) or any(map(_sets_expiry, changes)))
 
 

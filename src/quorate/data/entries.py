@@ -21,7 +21,7 @@ from quorate.data.keys import Key
 from quorate.data.lifetimes import string_put
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
-from quorate.data.types import cells
+from quorate.data.types import cells, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 
 
@@ -90,7 +90,9 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
     if session.is_register(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
-    elif seen is not None and session.coordinates_edits(key):
+    elif seen is None:
+        return await generic.create(session, request)
+    elif session.coordinates_edits(key):
         request = replace(request, keeps_lifetime=True)
     return (await session.put(request)).done
 

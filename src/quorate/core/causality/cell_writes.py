@@ -44,6 +44,7 @@ from quorate.core.changes import (
     WITHDRAW,
     Change,
     Outcome,
+    content_type_in,
     place_in,
 )
 from quorate.core.errors import CallerError, WrongType
@@ -511,7 +512,7 @@ class CellWrite:
             self.event.forget_lifetime()
         else:
             self._clear()
-        self._write_string(change.value)
+        self._write_string(change.value, content_type_in(change), blind=not change.name)
         return strings[-1].value if strings else None
 
     def _clear_taken(self) -> None:

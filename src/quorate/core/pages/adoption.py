@@ -51,6 +51,15 @@ def is_builder(actor: Actor) -> bool:
     return member_of(actor) == BUILDERS
 
 
+def is_conditional(change: Change) -> bool:
+    """True if the `ADOPT` gives the key a tree only if the key is still as it was read."""
+    try:
+        adoption = _decode(change.value if isinstance(change.value, bytes) else b"")
+    except msgspec.DecodeError:
+        return False
+    return adoption.top is not None and adoption.seen is not None
+
+
 def checked(change: Change, record: Record | None) -> Adoption:
     """The adoption in `change`. Raises `CallerError` if `record` must not be replaced by it."""
     try:

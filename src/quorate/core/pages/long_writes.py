@@ -17,7 +17,18 @@ from quorate.core.causality.dotted_version_vectors import resolve_last_write_win
 from quorate.core.causality.taken_spans import hands_out, spans_removed
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.cells import EXPIRY, SORTED_SET
-from quorate.core.changes import ADD, ASSIGN, CLEAR, REMOVE, REMOVE_SEEN, RESCORE, WITHDRAW, Change, Outcome
+from quorate.core.changes import (
+    ADD,
+    ASSIGN,
+    CLEAR,
+    ONLY_IF_ABSENT,
+    REMOVE,
+    REMOVE_SEEN,
+    RESCORE,
+    WITHDRAW,
+    Change,
+    Outcome,
+)
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
@@ -127,7 +138,8 @@ def _divided(
     Members go in the order of their names, so each page is rewritten about once. Removals go last, because a key that
     is empty in between loses its lifetime.
     """
-    begin, end = int(changes[0].action == CLEAR), len(changes) - (changes[-1].name == EXPIRY)
+    begin = int(changes[0].action == CLEAR or changes[0] == ONLY_IF_ABSENT)
+    end = len(changes) - (changes[-1].name == EXPIRY)
     kind, actions = changes[begin].name[:1], dict[bytes, int]()
     runs: list[list[tuple[bool, bytes, int]]] = []
     for first in range(begin, end, _SORTED_PER_STEP):

@@ -8,7 +8,17 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
-from quorate.core.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, Change
+from quorate.core.changes import (
+    ALWAYS,
+    ASSIGN,
+    CLEAR,
+    DELETE,
+    IF_ABSENT,
+    NEW_STRINGS_LEVEL,
+    ONLY_IF_ABSENT,
+    Change,
+    new_string,
+)
 from quorate.core.errors import CallerError
 from quorate.core.pages.adoption import HAS_CHANGED, Builder
 from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
@@ -127,7 +137,28 @@ async def _copy(session: Session, source: Key, target: Key, overwrite: bool, cop
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     session.hold(size_of(found))
     there = await session.get_before_write(target)
-    return not there.found and (await session.put(_copied(session, source, found, target, there.context))).done
+    return not there.found and await create(session, _copied(session, source, found, target, there.context))
+
+
+async def create(session: Session, request: PutRequest) -> bool:
+    """Write an always-writable key that was read as absent. False: it has been created since.
+
+    `request` has members, or is a `string_put` with the context of that read.
+    """
+    transactions = session.database.store.transactions()
+    if request.changes:
+        request = replace(request, changes=(ONLY_IF_ABSENT, *request.changes))
+    elif transactions is not None and transactions.level() >= NEW_STRINGS_LEVEL:
+        lifetime = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
+        changes = new_string(request.value, request.content_type) + lifetime
+        request = PutRequest(request.bucket, request.key, changes=changes)
+    try:
+        await session.put(request)
+    except Failed as error:
+        if error.failure.kind != "wrong type":
+            raise
+        return False
+    return True
 
 
 async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:

@@ -23,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
+from quorate.core.causality import creations
 from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
@@ -299,7 +300,8 @@ class CellOperation:
         if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
             return False
         self._rehearsals += 1
-        event = (actor, new_versions.time_after(context_of(record).time), coordinator.ports.clock.wall_ms())
+        time, now_ms = new_versions.time_after(context_of(record).time), coordinator.ports.clock.wall_ms()
+        event = (actor, creations.time_of(self._changes, record, time, now_ms), now_ms)
         rehearsal = Rehearsal(record, self._changes[0], event, False)
         rehearsal.minted = 0 if actor == marker else actor
         rehearse(coordinator, pages, rehearsal, rules, self._requests[0], self._on_prepared)
@@ -477,9 +479,9 @@ class CellOperation:
         return writer != peers.own_number and coordinator.view.is_near(writer)
 
     def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
-        coordinator, changes = self._coordinator, [change for changes in self._changes for change in changes]
+        coordinator = self._coordinator
         paging = (self._pages, coordinator.ports.options.page_fanout)
-        return coordinator.storage.new_versions.change_cells(found, changes, rules, paging, size_bytes)
+        return coordinator.storage.new_versions.change_cells(found, self._changes, rules, paging, size_bytes)
 
     def _with_stored_pages(self, record: Record) -> Record:
         has_pages = is_paged(record) or bool(self._pages.shown)

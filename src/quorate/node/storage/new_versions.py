@@ -15,6 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality import creations
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
 from quorate.core.causality.cell_events import Rules, writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
@@ -416,17 +417,18 @@ class NewVersions:
     def change_cells(
         self,
         found: Previous,
-        changes: Sequence[Change],
+        requests: Sequence[tuple[Change, ...]],
         rules: Rules,
         paging: tuple[PageSet, int],
         size_bytes: int = -1,
     ) -> tuple[RecordWrite, int]:
-        """Begin an event that makes `changes` to the record that was `found`. Also returns its marker.
+        """Begin an event that applies `requests` to the record that was `found`. Also returns its marker.
 
         `paging`: the key's pages and the fanout. `size_bytes`: of the record as it is stored; -1: not known.
         Raises `Overloaded` if no epoch is at hand, `StorageError`.
         """
         record, marker, _ = found
+        changes = [change for changes in requests for change in changes]
         rehearsal = paging[0].rehearsal
         minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
@@ -437,7 +439,7 @@ class NewVersions:
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
                 actor = unobstructed(marker, record, seen) or self._epochs.mint()
-        time = self._hybrid_clock.tick(now_ms, context_of(record).time)
+        time = creations.time_of(requests, record, self._hybrid_clock.tick(now_ms, context_of(record).time), now_ms)
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_after(self, time: int) -> int:

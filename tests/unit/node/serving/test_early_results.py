@@ -61,7 +61,7 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     key = node.pages(b"b", b"k").key
     found = node.storage.records.previous(key)
     changes = (Change(ASSIGN, b"hhidden", b"missed"),)
-    write, marker = node.storage.new_versions.change_cells(found, list(changes), Rules(0, 4), (PageSet(), 0), -1)
+    write, marker = node.storage.new_versions.change_cells(found, [tuple(changes)], Rules(0, 4), (PageSet(), 0), -1)
     write.cells.apply(changes)
     node.storage.records.queue(key, encode_record(write.result()), marker, found[2])
     cluster.world.run(1)
