@@ -34,9 +34,6 @@ if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
-BESIDE_CELLS: Final = (
-    "an earlier attempt is stored beside a counter or collection, which may be older or newer; read the key"
-)
 _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
@@ -68,7 +65,7 @@ def judge(
         result = PutResult(replace(context, since=since), len(record.siblings))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):
-        return Failure("unknown", BESIDE_CELLS)
+        return Failure("unknown", FORGOTTEN)
     if recent.cannot_compare(key, record, (), request):
         return Failure("unknown", FORGOTTEN)
     if not request.repeated or shows(record, request.operation):
