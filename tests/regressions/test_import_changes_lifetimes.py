@@ -67,13 +67,13 @@ class Cluster(test_resets_and_lifetimes.Cluster):
 
         return asyncio.run(lines())
 
-    def load(self, body: bytes, calls: type[Calls] = Calls, last: int = 0) -> None:
+    def load(self, body: bytes, calls: type[Calls] = Calls, last: int = 0, rejected: int = 0) -> None:
         wanted = Progress("c", None, fingerprint(io.BytesIO(body)), 0, 0)
         journal = Journal.open(self._folder / "journal", self._folder / "rejects", wanted)
         rows = open_rows(Path("f.jsonl"), io.BytesIO(body), None)
         sink = BucketSink(access_with(calls(self, (1, 2, 3, 4), last)), b"c")
         asyncio.run(importer.Importer(rows, sink, journal, Patience(), concurrency=1).run())
-        assert not journal.progress.rejected
+        assert journal.progress.rejected == rejected
 
     def fill(self, conflicts: str, then: str) -> dict[str, str]:
         """Key → the command that writes it."""
@@ -137,12 +137,14 @@ def test_older_nodes_get_whole_seconds(tmp_path, monkeypatch) -> None:
 
 
 def in_parts(expiry_ms: int, count: int) -> bytes:
-    parts = [Value(b'["%d"]' % place, MEDIA_TYPES[SET], expiry_ms, place, True) for place in range(count)]
+    """`count` lines of 100 members each."""
+    documents = {at: json.dumps(list(range(at, at + 100))).encode() for at in range(0, 100 * count, 100)}
+    parts = [Value(document, MEDIA_TYPES[SET], expiry_ms, at, True) for at, document in documents.items()]
     return b"".join(write_line(b"k", [part]) for part in parts)
 
 
-@pytest.mark.parametrize("last", [2, 10, 70], ids=["first part", "first batch", "second batch"])
-@pytest.mark.parametrize(("target_ttl", "members"), [(300, 40), (3, 0)])
+@pytest.mark.parametrize("last", [2, 10, 36], ids=["first part", "first batch", "second batch"])
+@pytest.mark.parametrize(("target_ttl", "members"), [(300, 4_000), (3, 0)])
 def test_a_collection_that_expires_during_its_import_is_whole_or_absent(
     tmp_path, monkeypatch, last: int, target_ttl: int, members: int
 ) -> None:
@@ -151,7 +153,7 @@ def test_a_collection_that_expires_during_its_import_is_whole_or_absent(
     with pytest.raises(Killed):
         cluster.load(body, last=last)
     cluster.world.run(4_000)
-    cluster.load(body)
+    cluster.load(body, rejected=8 if last == 36 and not members else 0)
     assert cluster.do("SCARD c:k") == members
 
 
@@ -174,7 +176,7 @@ def test_all_parts_are_exported_with_the_lifetime_of_the_first() -> None:
 
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize(
-    "put", ["KV.PUT @ v", f'KV.PUT @ ["a"] TYPE {MEDIA_TYPES[SET]}', f'KV.PUTPART @ 1 {MEDIA_TYPES[SET]} ["a"]']
+    "put", ["KV.PUT @ v", f'KV.PUT @ ["a"] TYPE {MEDIA_TYPES[SET]}', f'KV.PUTPART @ 0 {MEDIA_TYPES[SET]} ["a"]']
 )
 def test_the_option_for_an_exact_expiry(tmp_path, monkeypatch, conflicts: str, put: str) -> None:
     cluster = Cluster(tmp_path, monkeypatch, conflicts)
@@ -182,8 +184,9 @@ def test_the_option_for_an_exact_expiry(tmp_path, monkeypatch, conflicts: str, p
     assert cluster.do(f"{put} PXAT {now_ms + 5_500}; PEXPIRETIME @", "b:k") == now_ms + 5_500
     for refused in ("PXAT 0", "PXAT soon", f"TTL 5 PXAT {now_ms}"):
         assert "PXAT" in str(cluster.call(cluster.first, f"{put} {refused}".replace("@", "b:k")))
+    emptied = "DEL @; " if "PUTPART" in put else ""  # A part leaves the lifetime of an existing key alone.
     for past_ms in (now_ms - 1, 1):
-        assert cluster.do(f"{put} PXAT {past_ms}; EXISTS @", "b:k") == 0
+        assert cluster.do(f"{emptied}{put} PXAT {past_ms}; EXISTS @", "b:k") == 0
     assert cluster.do("SADD b:k new; SMEMBERS b:k") == [b"new"]
     cluster.do(f"{put} PXAT {1 << 61}", "b:far")
     assert all(json.loads(line)["expires"] for line in cluster.export().splitlines())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+from collections.abc import Iterable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -35,10 +36,12 @@ DOCUMENTS = {
 
 
 class Cluster(test_resets_and_lifetimes.Cluster):
-    def attempt(self, kind: str, age_ms: int = 0, options: str = "") -> Any:
+    def attempt(self, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
         """The first attempt, or a retry with this age."""
         limit = f"TIMEOUT 1000@{self.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
-        line = f"KV.PUT b:k {DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+        line = (
+            f"KV.PUT b:k {document or DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+        )
         return self.call(self.fallback if age_ms else self.first, line)
 
     def held(self) -> list[tuple[bytes, int]]:
@@ -101,11 +104,12 @@ def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, e
 
 
 def run_import(folder: Path, calls: Calls) -> Progress:
-    def line(key: bytes, fields: str, before: int = 0) -> bytes:
+    def line(key: bytes, fields: Iterable[str], before: int = 0) -> bytes:
         return write_line(key, [Value(json.dumps(dict.fromkeys(fields, "1")).encode(), MEDIA_TYPES[HASH], 0, before)])
 
     body = b"".join([line(key, "f") for key in (b"changed", b"deleted", b"untouched")])
-    body += line(b"large", "ab") + line(b"large", "cd", 2) + line(b"large", "e", 4) + line(b"unsent", "f")
+    body += line(b"large", map(str, range(100))) + line(b"large", "cd", 100) + line(b"large", "e", 102)
+    body += line(b"unsent", "f")
     journal = Journal.open(
         folder / "journal", folder / "rejects", Progress("b", None, fingerprint(io.BytesIO(body)), 0, 0)
     )
@@ -127,13 +131,13 @@ def test_a_resumed_import_keeps_later_writes(tmp_path: Path, monkeypatch: pytest
 
     keys = ("changed", "deleted", "untouched", "unsent")
     assert [cluster.call(1, f"HGET b:{key} f") for key in keys] == [b"6", None, b"1", b"1"]
-    assert cluster.call(1, "HLEN b:large") == 5
+    assert cluster.call(1, "HLEN b:large") == 103
     assert (progress.imported, progress.rejected) == (5, 2)
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize(
-    ("later", "wanted", "rejected"), [("HINCRBY b:large c 5", b"6", 0), ("HDEL b:large c", None, 1)]
+    ("later", "wanted", "rejected"), [("HINCRBY b:large c 5", b"6", 0), ("HDEL b:large c", None, 2)]
 )
 def test_a_resumed_import_keeps_later_writes_of_a_part(
     tmp_path, monkeypatch, conflicts, later, wanted, rejected
@@ -164,3 +168,59 @@ def test_the_retry_of_a_part_is_applied_once(kind: str, part: str, size: str, re
     assert cluster.call(1, retry) == b"OK" and cluster.call(1, size) == before + 3
     assert cluster.call(1, f"{removal}; {retry}") == b"OK" and cluster.call(1, size) == before + 2
     assert FORGOTTEN in str(cluster.call(1, f"DEL b:k; {retry}")) and not cluster.call(1, "EXISTS b:k")
+
+
+def large(kind: str, begin: int, end: int) -> str:
+    names = [f"{at + 1}-0" for at in range(begin, end)]
+    document = {"entries": [[name, ["f", "v"]] for name in names]} if kind == "stream" else dict.fromkeys(names, 1)
+    return json.dumps(names if kind in ("set", "list") else document, separators=(",", ":"))
+
+
+def part(kind: str, begin: int, end: int) -> str:
+    """As the command line of release 0.6 sends it: with a lifetime, and never marked as a retry."""
+    return f"KV.PUTPART b:k {begin} application/vnd.quorate.{kind}+json {large(kind, begin, end)} TTL 0"
+
+
+EVERY_TYPE = [("siblings", "set"), ("lww", "hash"), *[("none", kind) for kind in DOCUMENTS]]
+
+
+@pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
+@pytest.mark.parametrize("members", [100, 1_000])
+def test_the_retry_of_a_first_part_is_done_after_later_parts(conflicts: str, kind: str, members: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.attempt(kind, document=large(kind, 0, members))
+    expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
+    assert cluster.call(1, part(kind, members, members + 50)) == b"OK"
+    before = cluster.held()
+    assert isinstance(cluster.attempt(kind, 3_000, document=large(kind, 0, members)), bytes)
+    assert cluster.held() == before and before[0][1] == expiry_ms
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize(
+    ("members", "held", "then"),
+    [
+        (100, 101, "PING"),
+        (100, 100, "HSET b:k more 1 5-0 changed"),
+        (100, 100, "HSET b:k more 1 most 1; HDEL b:k 5-0"),
+        (100, 100, f"wait {CLOCK_SKEW_MAX_MS + 4_000}; HSET b:k more 1"),
+        (2, 2, "HSET b:k more 1"),
+    ],
+)
+def test_a_lost_put_is_not_done_because_the_key_has_its_members(
+    conflicts: str, members: int, held: int, then: str
+) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(1, f"KV.PUT b:k {large('hash', 0, held)} TYPE {MEDIA_TYPES[HASH]}; {then}")
+    assert FORGOTTEN in str(cluster.attempt("hash", 100, document=large("hash", 0, members)))
+
+
+@pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
+@pytest.mark.parametrize("left", [0, 1])
+def test_a_part_does_not_continue_another_collection(conflicts: str, kind: str, left: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    if left:
+        cluster.attempt(kind)
+    before = cluster.held()
+    assert "fewer members" in str(cluster.call(1, part(kind, 100, 150)))
+    assert cluster.held() == before

@@ -20,6 +20,7 @@ from quorate.cli.import_export.rows import ExportRows
 from quorate.core.cells import SET
 from quorate.data.typed_values import MEDIA_TYPES
 from tests.regressions import test_import_changes_lifetimes
+from tests.regressions.test_import_changes_lifetimes import in_parts
 from tests.regressions.test_import_reorders_siblings import Calls, Killed, access_with
 
 MEMBERS = 6
@@ -169,15 +170,61 @@ def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, 
     assert cluster.do("SMEMBERS c:k") == [b"held"]
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("puts", [2, 3])
 @pytest.mark.parametrize("ending", ["DEL c:k", "wait 3000; PING"])
-def test_later_parts_do_not_bring_back_a_collection_that_has_gone(tmp_path, monkeypatch, puts, ending) -> None:
-    is_deleted = ending.startswith("DEL")
-    cluster = Cluster(tmp_path, monkeypatch, "siblings", target_ttl=2)
-    cluster.interrupt(parts(0), puts, 0, bucket_ttl=not is_deleted)
-    cluster.do(ending)
-    assert bool(cluster.run(parts(0), bucket_ttl=not is_deleted)) == is_deleted
-    assert cluster.do("EXISTS c:k") == 0
+@pytest.mark.parametrize(("then", "members"), [("PING", []), ("SADD c:k new", [b"new"])])
+def test_later_parts_do_not_bring_back_a_collection_that_has_gone(
+    tmp_path, monkeypatch, conflicts, puts, ending, then, members
+) -> None:
+    cluster = Cluster(tmp_path, monkeypatch, conflicts, target_ttl=2)
+    cluster.interrupt(parts(0), puts, 0, bucket_ttl=True)
+    cluster.do(f"{ending}; {then}")
+    assert cluster.run(parts(0), bucket_ttl=True) == MEMBERS - 2
+    assert cluster.do("SMEMBERS c:k") == members
+
+
+def test_no_part_follows_a_rejected_one(tmp_path, monkeypatch) -> None:
+    cluster = Cluster(tmp_path, monkeypatch, "siblings")
+    body = parts(0).replace(b'[\\"3\\"]', b"{")
+    cluster.interrupt(body, 2, 0)
+    cluster.do("SADD c:k a b c d e f")
+    assert cluster.run(body) == MEMBERS - 3
+    assert cluster.do("SCARD c:k") == 9
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("change", ["EXPIRE c:k 5000", "PERSIST c:k"])
+@pytest.mark.parametrize("pause_ms", [0, 4_000], ids=["alive", "past the exported expiry"])
+@pytest.mark.parametrize(("puts", "batch"), [(3, 1), (3, 4)], ids=["later batch", "first batch"])
+def test_a_resumed_import_keeps_a_changed_lifetime(
+    tmp_path, monkeypatch, conflicts, change, pause_ms, puts, batch
+) -> None:
+    cluster = Cluster(tmp_path, monkeypatch, conflicts)
+    body = in_parts(cluster.now_ms() + 3_000, MEMBERS).replace(b',"bucket_ttl":true', b"")
+    cluster.interrupt(body, puts, 0, batch=batch)
+    expiry_ms = cluster.do(f"{change}; PEXPIRETIME c:k")
+    cluster.world.run(pause_ms)
+    assert not cluster.run(body, batch=batch)
+    assert (cluster.do("SCARD c:k"), cluster.do("PEXPIRETIME c:k")) == (100 * MEMBERS, expiry_ms)
+
+
+def test_a_smaller_batch_may_end_with_a_first_part(tmp_path, monkeypatch) -> None:
+    cluster = Cluster(tmp_path, monkeypatch, "siblings")
+    body = write_line(b"a", [Value(b"v", "", 0)]) + in_parts(0, MEMBERS)
+    cluster.interrupt(body, 4, 0, batch=4)
+    assert not cluster.run(body)
+    assert cluster.do("SCARD c:k") == 100 * MEMBERS
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_resumed_import_ends_although_a_counter_was_incremented(tmp_path, monkeypatch, conflicts: str) -> None:
+    cluster = Cluster(tmp_path, monkeypatch, conflicts)
+    body = b"".join(write_line(key, [Value(b"5", "", 0)]) for key in (b"k", b"last"))
+    cluster.interrupt(body, 1, 0)
+    cluster.do("INCR c:k")
+    assert cluster.run(body) == 1
+    assert cluster.do("MGET c:k c:last") == [b"6", b"5"]
 
 
 def test_no_batch_continues_a_collection_whose_first_part_was_rejected(tmp_path, monkeypatch) -> None:

@@ -2,23 +2,27 @@
 
 Each part has the form of a typed value, with some of the members. The first part replaces what the key holds, and the
 others add to it. As in a scan, a member that exists from the first part to the last is in exactly one.
+
+A later part only continues a collection: the key must have as many members as came before, and it keeps its lifetime.
+Otherwise the part could bring back some of a collection that has been deleted or has expired.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core.cells import LIST, STREAM
-from quorate.core.changes import CLEAR, Change
+from quorate.core.cells import EXPIRY, LIST, STREAM
+from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.core.errors import CallerError
 from quorate.core.limits import MIB
 from quorate.core.operations import FORGOTTEN
 from quorate.core.pages import layout
 from quorate.core.pages.members import Members
 from quorate.core.record import Cell, Cells, Sibling
-from quorate.core.store import Failure, PutRequest
+from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
@@ -32,6 +36,13 @@ _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB
 _STEP: Final = 4
 """Members that are read at once. Each may have megabytes."""
+_CONDITIONAL_ATTEMPTS: Final = 3
+"""In a register. After these, a part is written without a condition, or busy clients could hold it off for ever."""
+_ENDS_SOON_MS: Final = 10_000
+_SHRUNK: Final = (
+    "the key has fewer members than the earlier parts of this collection: it has expired, or clients have removed "
+    "members. The key was left as it is; import the whole collection again to replace it"
+)
 
 
 class Part(NamedTuple):
@@ -89,24 +100,57 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
         raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
     is_register = session.is_register((request.bucket, request.key))
     whole = await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register))
-    moved = (_moved(change, members_before) for change in whole.changes if change.action != CLEAR)
+    moved = (_moved(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
     changes = await slices.collected(session, moved)
-    if changes and not (is_retry and await _was_added(session, whole, changes, members_before)):
-        await session.put(replace(whole, changes=tuple(changes)))
+    if not changes:
+        return
+    kind = whole.changes[0].name
+    for attempts_left in reversed(range(1 + (_CONDITIONAL_ATTEMPTS if is_register else 0))):
+        found, is_continued = await _read(session, (whole.bucket, whole.key), kind, members_before)
+        if is_retry and await _was_added(session, whole, changes):
+            return
+        if not is_continued:
+            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", _SHRUNK))
+        write = replace(whole, changes=(*changes, *_lifetime(session, whole, found)))
+        if attempts_left:
+            write = replace(write, condition=IF_UNCHANGED, context=found.context)
+        if (await session.put(write)).done:
+            return
 
 
-async def _was_added(session: Session, whole: PutRequest, changes: list[Change], members_before: int) -> bool:
-    """A part is one write, so the key has had all its members or none. Raises `Failed` if it does not show which."""
+async def _read(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
+    """What the key holds, and whether it has enough members for a part to continue it."""
+
+    async def judged(found: GetResult) -> tuple[GetResult, bool]:
+        collections.check_type(found, kind)
+        size = await paged_reads.look(session, key, found, len)
+        # Each part of a stream counts its head, beside at least one entry.
+        return found, (2 * size if kind == STREAM else size) >= members_before
+
+    result = await judged(await session.get_before_write(key))
+    if not result[1]:
+        with suppress(Failed):  # After a write with a low `w` or with fallbacks, few replicas may have the last part.
+            return await judged(await session.get(key, session.store.bucket_properties(key[0]).n))
+    return result
+
+
+def _lifetime(session: Session, whole: PutRequest, found: GetResult) -> list[Change]:
+    """Only a part that creates the key gives it a lifetime."""
+    if not found.found:
+        return [change for change in whole.changes[-1:] if change.name == EXPIRY]
+    if 0 < found.own_expiry_ms < session.now_ms() + _ENDS_SOON_MS:
+        return [Change(ASSIGN, EXPIRY, found.own_expiry_ms)]  # If the key expires before the write, so does the part.
+    return []
+
+
+async def _was_added(session: Session, whole: PutRequest, changes: list[Change]) -> bool:
+    """A part is one write, so the key has had all its members or none. Raises `Failed` if it has only some."""
     key, kind = (whole.bucket, whole.key), whole.changes[0].name
-    own = (one.name[1:] for one in changes if one.name[:1] == kind and one.name != HEAD)
-    members = await slices.collected(session, own)
+    members = await slices.collected(session, (one.name[1:] for one in changes if one.name != HEAD))
     present = sum(map(bool, await collections.named(session, key, kind, members, before_write=True)))
-    if 2 * present > len(members) or not members:
-        return True
-    size = await collections.look(session, key, kind, len, before_write=True)
-    if present or size < (1 if kind == STREAM else members_before):  # Each part of a stream counts its head.
+    if 0 < 2 * present <= len(members):
         raise Failed(Failure("unknown", FORGOTTEN))
-    return False
+    return present > 0 or not members
 
 
 def _moved(change: Change, places: int) -> Change:

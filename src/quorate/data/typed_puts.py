@@ -6,7 +6,11 @@ undo every write since. So a retry reads the key first, and is applied only if i
 - The key's latest write is older than the first attempt, by more than clocks may differ.
 - The key holds exactly this value, with the lifetime that an attempt would have given it.
 
-Otherwise the outcome is unknown.
+An import adds the later parts of a collection to its first (`typed_parts`). So the retry of a large value is done, and
+writes nothing, if the key has grown from that value. Otherwise the outcome is unknown.
+
+Rejected: the same for small values. A program that resets a set to the same few members, and adds to it, would be told
+that a lost reset was done.
 
 Rejected: applying every young retry in an always-writable bucket, as concurrent with the writes since. An import that
 is resumed within seconds looks the same.
@@ -23,15 +27,22 @@ from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.changes import IF_UNCHANGED
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import bucket_name
+from quorate.core.limits import KIB
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of
+from quorate.core.record import Cells, Context
 from quorate.core.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.session import Session
 from quorate.data.typed_values import as_sibling, as_typed_put
+from quorate.data.types.streams.stored import HEAD
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """A ttl is rounded to seconds, and counts from the arrival of its attempt."""
+_LOOKUPS_PER_TURN: Final = 256
+_LARGE_MEMBERS: Final = 100
+_LARGE_BYTES: Final = 64 * KIB
+"""The first part of an exported collection exceeds one of these two."""
 _CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
 _RACED: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
@@ -45,6 +56,9 @@ async def put(session: Session, request: PutRequest) -> PutResult:
         return await session.put(write)
     found = await _read(session, request)
     if not _is_untouched(session, request, found, is_register):
+        if await _has_grown_from(session, request, found, write):
+            # The writer has not seen the other members, so its context must not cover them.
+            return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
         began_ms = _start_of_lifetime(session, request, found)
         if began_ms is None or not await _holds(session, found, write):
             raise Failed(Failure("unknown", FORGOTTEN))
@@ -91,6 +105,30 @@ def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_re
     written_ms = found.context.time >> LOGICAL_BITS
     has_times = session.store.transactions() is not None
     return has_times and written_ms + bounds.skew_ms < session.now_ms() - age_of(request)
+
+
+async def _has_grown_from(session: Session, request: PutRequest, found: GetResult, write: PutRequest) -> bool:
+    """True if the key got the members of the large `write` since its first attempt, and more members after that."""
+    if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
+        return False
+    wanted = await _members(session, write)
+    wanted.pop(HEAD, None)  # Each part of a stream writes it again.
+    names, stored = list(wanted), paged_reads.members_in(session, (write.bucket, write.key), found)
+    times, other_times = list[int](), list[int]()
+
+    def compare(begin: int, end: int) -> Cells:
+        named, beside = stored.all_named(names[begin:end]), stored.slice(begin, min(end, size))
+        times.extend(cells[-1].time for cells in named if cells and all(one.value == wanted[one.name] for one in cells))
+        other_times.extend(cell.time for cell in beside if cell.name not in wanted and cell.name != HEAD)
+        return ()
+
+    # If the key has other members, one of them is among the first `len(names) + 2`.
+    size, step = await paged_reads.fetching(session.store, lambda: (len(stored), stored.chunk_members()))
+    await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_TURN), compare, len)
+    if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
+        return False
+    skew_ms = session.database.store.history_bounds(request.bucket, request.key).skew_ms
+    return (min(times) >> LOGICAL_BITS) + skew_ms >= session.now_ms() - age_of(request)
 
 
 def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) -> int | None:

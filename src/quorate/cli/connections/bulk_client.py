@@ -151,14 +151,6 @@ class BucketSink:
             return bool(await self.values(key))
         return bool(await self._calls.execute(_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
 
-    async def begins_with(self, key: bytes, value: Value) -> bool:
-        """See `importer.Sink`."""
-        part = await self._calls.execute(_command(b"KV.GETPART", self._bucket, key, list), self._bucket, None)
-        if not part or part[1] != value.content_type.encode():
-            return False
-        # The two parts may end at different members.
-        return all(ours == stored for ours, stored in zip(_members(value.data), _members(part[0]), strict=False))
-
     async def values(self, key: bytes) -> list[bytes]:
         """The values that `key` holds; an empty one stands for a very large collection. Raises `QuorateError`."""
         command = self._directed(commands.get_command(self._bucket, key, None))
@@ -181,11 +173,3 @@ def _lifetime_option(expires_ms: int | None, exact: bytes) -> list[bytes]:
     if exact:
         return [exact, b"%d" % expires_ms]
     return [b"TTL", b"%d" % min(TTL_S_MAX, max(1, ceil(expires_ms / 1000 - time.time())))]
-
-
-def _members(document: bytes) -> list[Any]:
-    """Of a typed value, in order. A stream's are its entries."""
-    found = json.loads(document)
-    if isinstance(found, dict) and isinstance(found.get("entries"), list):
-        found = found["entries"]
-    return list(found.items() if isinstance(found, dict) else found)

@@ -7,9 +7,9 @@ made of the import's name and its place in the file, so a row that is sent again
 resumed import) is the same write, and does not replace what clients have written since. If the cluster cannot tell
 whether such a row was stored, its key stays as it is, and the row is reported as rejected.
 
-A key that takes several puts ends up whole or absent. Every run gives its values the same lifetimes (`lifetimes`), and
-the first part of a collection decides for the others, also in later batches. Once the bucket's `ttl` has ended a key,
-its remaining values are left out.
+Every run gives the values of a key the same lifetimes (`lifetimes`). Once the bucket's `ttl` has ended a key, its
+remaining siblings are left out. The node decides whether a later part of a collection can continue its key
+(`data.typed_parts`). After a rejected part, all later ones are rejected, also in later batches.
 
 Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
 which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
@@ -48,6 +48,9 @@ IN_DOUBT = (
     "left as it is"
 )
 _NOT_CONTINUED = "an earlier part of this collection was rejected"
+_FINAL = (FORGOTTEN, "an earlier attempt is stored beside a counter or collection")
+"""Unknown outcomes that no later attempt can resolve. Nodes of release 0.6 reply with the second."""
+_COLLECTION_TYPES = "application/vnd.quorate."
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """Stores some rows of a batch in another way, and returns the others."""
@@ -74,10 +77,6 @@ class Sink(Protocol):
 
     async def exists(self, key: bytes) -> bool:
         """Raises `QuorateError`."""
-        ...
-
-    async def begins_with(self, key: bytes, value: Value) -> bool:
-        """True if `key` holds a collection whose first members are those of `value`. Raises `QuorateError`."""
         ...
 
 
@@ -185,8 +184,8 @@ class Importer:
                 if row.values[0].members_before:
                     parts.insert(0, row)
                     continue
-                error = await _try(self._put_first_part if parts else self._put, row, rejected)
-                begun = FirstPart(key, row.values[0].expires_ms, error is not None)
+                error = await _try(self._put_first, row, rejected)
+                begun = self._begun_by(row, error is not None)
                 last_begun = last_begun or begun
                 if error is None or isinstance(error, _InDoubt):
                     first = begun
@@ -194,31 +193,37 @@ class Importer:
                 rejected += [_rejected(part, _NOT_CONTINUED) for part in parts]
                 parts = []
             # Without a first part, as in a file that was split, the others continue what the key holds.
-            self._first_parts[key] = first or FirstPart(key, rows[0].values[0].expires_ms)
+            self._first_parts[key] = first or self._begun_by(rows[0])
             for part in parts:
-                await _try(self._put_later_part, part, rejected)
+                if await _try(self._put_later_part, part, rejected):
+                    self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
             if last_begun and last_begun.is_rejected:
                 self._first_parts[key] = last_begun  # The next batch continues that row, and not an earlier one.
 
-    async def _put_first_part(self, row: Row) -> None:
-        """The cluster does not recognise this row once an earlier run has added the parts that continue it."""
-        try:
+    def _begun_by(self, row: Row, is_rejected: bool = False) -> FirstPart:
+        return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self._journal.progress.sent_ms)
+
+    async def _put_first(self, row: Row) -> None:
+        if len(row.values) == 1 and row.values[0].content_type.startswith(_COLLECTION_TYPES):
+            await self._put_part(row, self._begun_by(row))
+        else:
             await self._put(row)
-        except _InDoubt:
-            if not await self._patience.call(partial(self._sink.begins_with, row.key, row.values[0])):
-                raise
 
     async def _put_later_part(self, row: Row) -> None:
         first = self._first_parts[row.key]
         if first.is_rejected:
             raise CallerError(_NOT_CONTINUED)
-        if first.expires_ms is None and self._ttl_ms and await self._is_gone(row.key):
-            return
-        try:
-            await self._put(replace(row, values=[replace(row.values[0], expires_ms=first.expires_ms)]))
-        except _InDoubt:
-            self._first_parts[row.key] = replace(first, is_rejected=await self._is_gone(row.key))
-            raise
+        await self._put_part(row, first)
+
+    async def _put_part(self, row: Row, first: FirstPart) -> None:
+        value = replace(row.values[0], expires_ms=first.expires_ms)
+        if first.expires_ms and first.expires_ms <= time.time() * 1000:
+            # Clients may have extended the lifetime of a collection that this import has begun.
+            if first.expires_ms <= first.sent_ms or await self._is_gone(row.key):
+                return
+            if value.members_before:
+                value = replace(value, expires_ms=None)  # Nodes up to release 0.6 would assign it.
+        await self._put_value(row, value, operation_id(self._journal.progress.run, row.line), None)
 
     async def _put(self, row: Row) -> None:
         now_ms, progress = time.time() * 1000, self._journal.progress
@@ -248,8 +253,8 @@ class Importer:
             try:
                 return await self._sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
-                if FORGOTTEN in str(error):
-                    return None  # No later attempt would know more.
+                if any(message in str(error) for message in _FINAL):
+                    return None
                 sent_ms = sent_ms or now_ms
                 raise
 
@@ -273,8 +278,7 @@ async def _try(put: Callable[[Row], Awaitable[None]], row: Row, rejected: list[R
 def _depends_on_ttl(row: Row | Rejected) -> bool:
     if isinstance(row, Rejected):
         return False
-    has_several_puts = len(row.values) > 1 or row.values[0].members_before > 0
-    return any(one.by_bucket or (has_several_puts and one.expires_ms is None) for one in row.values)
+    return any(one.by_bucket or (len(row.values) > 1 and one.expires_ms is None) for one in row.values)
 
 
 def _rejected(row: Row, reason: str) -> Rejected:

@@ -31,6 +31,9 @@ class FirstPart(msgspec.Struct, frozen=True, gc=False):
     expires_ms: int | None
     """As it was put (`Value.expires_ms`). It holds for all parts."""
     is_rejected: bool = False
+    """True if this row or one of its later parts was rejected."""
+    sent_ms: int = 0
+    """When its batch was first sent."""
 
 
 class Progress(msgspec.Struct):
