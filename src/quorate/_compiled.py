@@ -42,7 +42,6 @@ CONSTANTS: Final = (
     "quorate/api/resp/subscriptions.py",
     "quorate/core/bucket_generations.py",
     "quorate/core/causality/origins.py",
-    "quorate/core/causality/unread.py",
     "quorate/core/changes.py",
     "quorate/core/databases.py",
     "quorate/core/feature_level.py",

@@ -97,13 +97,32 @@ def test_a_context_across_a_partition_and_what_stays_of_it() -> None:
     assert cluster.call(cluster.second, on_key(0, "wait 5000; GET @")) == b"milk"
 
 
-def test_a_context_is_refused_for_a_large_collection_until_no_extension_can_arrive() -> None:
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("change", "old"), [("PERSIST @", 2_000), ("EXISTS @", 0)])
+def test_a_context_leaves_the_expired_members_of_a_large_collection(conflicts: str, change: str, old: int) -> None:
     cluster = Regions()
-    prolong(cluster, 0, f"SADD @ {MEMBERS}", "EXISTS @")
-    assert isinstance(run(cluster, EU, 0, "SADD @ b; KV.DEL @ CTX ?"), Exception)
-    assert run(cluster, EU, 0, "SCARD @") == 1
-    cluster.world.run(10_000)
-    assert run(cluster, EU, 0, "KV.DEL @ CTX ?; SCARD @") == 0
+    cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
+    for number, (before, after) in enumerate([("PING", "PING"), ("SADD @ b", "PING"), ("SADD @ b", "SADD @ c")]):
+        prolong(cluster, number, f"SADD @ {MEMBERS}", change)
+        context = cluster.call(EU, on_key(number, f"{before}; KV.GET @"))[0].decode()
+        assert not isinstance(cluster.call(EU, on_key(number, f"{after}; KV.DEL @ CTX {context}")), Exception)
+        assert cluster.call(US, on_key(number, "wait 3000; SCARD @")) == old + (after != "PING")
+
+
+def test_a_context_leaves_the_expired_sums_of_a_large_collection() -> None:
+    cluster = Regions()
+    cluster.call(US, on_key(0, "ZINCRBY @ 100 a; wait 500"))
+    prolong(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
+    assert not isinstance(run(cluster, EU, 0, "ZINCRBY @ 1 a; KV.DEL @ CTX ?"), Exception)
+    assert [cluster.call(US, on_key(0, f"wait 1000; {read}")) for read in ("ZSCORE @ a", "ZCARD @")] == [b"100", 501]
+
+
+def test_a_copy_leaves_a_string_that_had_expired() -> None:
+    cluster = Regions()
+    cluster.call(EU, on_key(0, "SET @x tea"))
+    prolong(cluster, 0, "SET @ milk")
+    assert cluster.call(EU, on_key(0, "COPY @x @")) == 1
+    assert [row[0] for row in cluster.call(US, on_key(0, "wait 1000; KV.GET @"))[1]] == [b"milk", b"tea"]
 
 
 @pytest.mark.parametrize("drain", ["GETDEL @", "GETSET @ 0"])

@@ -338,7 +338,9 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     operations: Operations = ()
     """The operation ids of those siblings. A write with this context also ends their other attempts."""
     since: Count = 0
-    """If it is set: what was written before this HLC time had expired, and stays (`core.causality.unread`)."""
+    """Of a key with cells: what was written before this HLC time had expired, and stays (`core.causality.unread`)."""
+    unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
+    """Of a key without cells: the actors whose last values had expired, and stay."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from quorate.core.causality.dotted_version_vectors import latest_of, name_of_put
+from quorate.core.causality.dotted_version_vectors import latest_of, name_of_put, without_unread_strings
 from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.cells import COUNTER
 from quorate.core.errors import CallerError
@@ -19,6 +19,7 @@ _DECODER = msgspec.msgpack.Decoder(Context)
 def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
     marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
+    context = without_unread_strings(context)
     names = latest_of(tuple(map(name_of_put, siblings)))
     return msgspec.msgpack.encode(
         Context(context.clock, ended=names, marks=marks, shown=context.shown, since=context.since)

@@ -39,6 +39,8 @@ from quorate.data.types.streams.stored import HEAD
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """A ttl is rounded to seconds, and counts from the arrival of its attempt."""
+_AGE_STEP_MS: Final = 100
+"""Clients state the age of a retry in such steps."""
 _LOOKUPS_PER_TURN: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
@@ -127,8 +129,8 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_TURN), compare, len)
     if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
         return False
-    skew_ms = session.database.store.history_bounds(request.bucket, request.key).skew_ms
-    return (min(times) >> LOGICAL_BITS) + skew_ms >= session.now_ms() - age_of(request)
+    # No allowance for clocks that differ: it would take an earlier put of the same value for this one.
+    return (min(times) >> LOGICAL_BITS) + _AGE_STEP_MS >= session.now_ms() - age_of(request)
 
 
 def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) -> int | None:

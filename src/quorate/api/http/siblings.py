@@ -171,7 +171,7 @@ def _absent(token: str, known: bool) -> Problem:
 
 def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
     """It leaves out the newer fields of the context, so nodes of all versions give a value the same tag."""
-    token = encode_context(replace(context, shown=None, operations=(), since=0))
+    token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
 

@@ -270,17 +270,15 @@ class CellEvent:
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
-        """The new string, with its lifetime. It replaces all others, except that a patch spares what it could not see
-        and may have been prolonged."""
+        """The new string, with its lifetime. It replaces all others, except that a patch or a copy spares what it could
+        not see and may have been prolonged."""
         kept = self.kept if self.merges else NOTHING_KEPT
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms, self.seen_changes) if self.sets_lifetime else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
-        if not kept.origin:
-            return [new]
-        siblings = [replace(new, deleted=kept.stamped_origin())]
-        if not blind:
+        siblings = [replace(new, deleted=kept.stamped_origin()) if kept.origin else new]
+        if not blind and self.merges:
             expired = self._rules.spared_by_patch(self._record, self.now_ms)
             siblings += [one for one in expired if one.actor != self.actor]
         return sorted(siblings, key=lambda one: one.dot)

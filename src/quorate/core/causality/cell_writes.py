@@ -334,10 +334,11 @@ class CellWrite:
             self._reset(change.name, [])
         return read.score_of(score) if isinstance(score, float) else 1
 
+    def _keeps_expired(self) -> bool:
+        return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
+
     def _has_expired(self, name: bytes) -> bool:
-        """True if the key keeps expired cells of this name."""
-        event = self.event
-        return event.merges and not event.cleared and bool(read.cells_of(event.found.expired, name))
+        return self._keeps_expired() and bool(read.cells_of(self.event.found.expired, name))
 
     def _take(self, name: bytes) -> None:
         """Remove what lives under this name, for a client. Expired values stay: no client has got them, and the other
@@ -507,7 +508,8 @@ class CellWrite:
             return strings[-1].value if strings else None
         assert isinstance(change.value, bytes)
         self.event.note_edit_of([])  # It may have read a delete.
-        if self._has_expired(read.COUNTER) and len(self._now()) == len(self._at(read.COUNTER)):
+        spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
+        if spares and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
             self.event.forget_lifetime()
         else:

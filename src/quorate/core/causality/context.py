@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from xxhash import xxh32_digest
 
 from quorate.core.causality.actor import epoch_of
+from quorate.core.causality.dotted_version_vectors import without_unread_strings
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
 from quorate.core.old_formats.events import is_format_1, renumbered_context
@@ -57,14 +58,14 @@ def context_token(context: Context) -> bytes:
     clock = context.clock
     if not clock and not context.key_hash:
         return b""
-    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock):
+    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
         context = _canonical(context)
         clock = context.clock
     shown, operations = context.shown, context.operations
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         shown = shown[: CONTEXT_ENTRIES_MAX - len(clock)]
-    if context.since:
-        fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations, context.since))
+    if context.since or context.unread:
+        fields = _encode(replace(context, marks=(), shown=shown))
     elif operations:
         fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations))
     elif shown is not None:
@@ -106,8 +107,8 @@ def _with_marks(context: Context, shown: tuple[Actor, ...] | None, without: byte
     """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     rest: tuple[object, ...] = (shown, context.operations) if context.operations else () if shown is None else (shown,)
-    if context.since:
-        rest = (shown, context.operations, context.since)
+    if context.since or context.unread:
+        rest = (shown, context.operations, context.since, context.unread)
     while True:
         encoded = _encode((context.clock, context.time, context.key_hash, context.ended, marks, *rest))
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
@@ -125,6 +126,8 @@ def _check(context: Context) -> None:
 
 
 def _canonical(context: Context) -> Context:
+    if len(context.clock) + len(context.unread) > _ROOMY_ENTRIES_MAX // 2:
+        context = without_unread_strings(context)
     actors = sorted(context.clock)
     if len(actors) > CONTEXT_ENTRIES_MAX:
         actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])

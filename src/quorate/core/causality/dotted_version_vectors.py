@@ -425,11 +425,23 @@ def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
     return tuple([one.operation for one in sorted(siblings, key=_time_and_dot) if one.operation][-ENDED_MAX:])
 
 
+def without_unread_strings(seen: Context) -> Context:
+    """`seen` with a clock that leaves out `Context.unread`."""
+    return replace(seen, clock=before_last_events(seen.clock, seen.unread), unread=()) if seen.unread else seen
+
+
+def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> VersionVector:
+    lowered = {actor: end_of_block(counter) - BLOCK if actor in actors else counter for actor, counter in clock.items()}
+    return {actor: counter for actor, counter in lowered.items() if counter}
+
+
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
     """`seen` without the puts that stand in `record` as second rounds, and whose values its client has never seen.
 
     A concurrent write had replaced their first rounds before the client read the key. `record` still covers those.
+    Nor has it seen the values that had expired.
     """
+    seen = without_unread_strings(seen)
     shown = seen.shown
     if shown is None or record is None:
         return seen

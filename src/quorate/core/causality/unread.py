@@ -1,14 +1,13 @@
 """Expired values that a reader has not seen, and that another region or the other side of a partition may have
 prolonged. A write with the reader's context must not replace them.
 
-For plain strings, the context's clock leaves them out, as it does any unseen sibling. It cannot leave out cells,
-because their actors have also written the cells that live. So the context says when the generation that was read began
-(`Context.since`), and the write keeps everything older, behind a boundary.
+For plain strings, the context names their actors (`Context.unread`), and the write lowers its clock below them, as for
+any unseen sibling. That does not work for cells, because their actors have also written the cells that live. So the
+context says when the generation that was read began (`Context.since`). The write keeps everything older, behind a
+boundary.
 """
 
 from __future__ import annotations
-
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,14 +19,9 @@ from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import LATEST, has_names, value_cells
 from quorate.core.generations import boundary_at, generation_of
 from quorate.core.limits import SIBLINGS_MAX
-from quorate.core.pages.layout import can_be_paged, hidden_before, is_paged, paged_in
+from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Record, Sibling, VersionVector
 from quorate.core.sums import totals_in
-
-PAGED: Final = (
-    "this large collection has expired members that another region or an unreachable node may have prolonged, and a "
-    "context cannot spare them; remove members by name, write without a context, or read the key again later"
-)
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
@@ -36,8 +30,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         unread = rules.spared_by_patch(record, now_ms, SIBLINGS_MAX)
         if not unread:
             return context
-        context = replace(context, clock=clock_before(unread, context.clock))
-        return with_shown(context, without_strings(record, unread).siblings)
+        context = with_shown(context, without_strings(record, unread).siblings)
+        return replace(context, unread=tuple([one.actor for one in unread]))
     found = generation_of(record, now_ms)
     since, unread = found.since, strings_before(record, found.since)
     if not rules.apart_since_ms and now_ms >= (since >> LOGICAL_BITS) + rules.under_way_ms:
@@ -64,10 +58,6 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
     for one in siblings:
         lowered[one.actor] = min(lowered.get(one.actor, 0), end_of_block(one.counter) - BLOCK)
     return {actor: counter for actor, counter in lowered.items() if counter}
-
-
-def has_paged_before(record: Record, since: int) -> bool:
-    return is_paged(record) and any(paged_in(cell).oldest < since for cell in record.cells if can_be_paged(cell.name))
 
 
 def with_unread(new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot) -> Record:

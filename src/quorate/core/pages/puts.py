@@ -46,17 +46,33 @@ def replaced_by(record: Record, context: Context | None, last_write_wins: bool) 
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
 
 
-def staying(pages: PageSet, record: Record, replaced: VersionVector) -> list[Cell]:
-    """The trees of the members that `replaced` does not cover. Raises `LongSelection`, `PagesMissing`."""
+def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Cell]:
+    """The trees of the members that `replaced` does not cover, or that are older than `since` (`Context.since`).
+
+    Raises `LongSelection`, `PagesMissing`.
+    """
     found = []
     for top in trees_of(record):
         writers = [actor for actor, _, _ in paged_in(top).writers]
-        if not any(actor in replaced for actor in writers):
+        if top.time < since or not any(actor in replaced for actor in writers):
             found.append(top)
-        elif not descends(replaced, {actor: record.clock[actor] for actor in writers}):
-            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items()))))
+        elif paged_in(top).oldest < since or not descends(replaced, {actor: record.clock[actor] for actor in writers}):
+            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items())), unread_before=since))
             found += [] if unseen is None else [unseen]
     return found
+
+
+def unread_stand_ins(record: Record, since: int) -> list[Cell]:
+    """One for each tree with members that are older than `since`."""
+    tops = [(top, paged_in(top)) for top in trees_of(record)]
+    return [Cell(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since]
+
+
+def without_older(pages: PageSet, record: Record, since: int) -> Record:
+    """`record` with the members from `since` on. Raises `LongSelection`, `PagesMissing`."""
+    trees = [top for top in trees_of(record) if top.time >= since]
+    later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
+    return with_members(record, (*mark_trees.trees_in(record.cells), *[top for top in later if top is not None]))
 
 
 def kept_as_marks(record: Record, kept: list[Cell], actor: Actor, level: int) -> list[Cell]:

@@ -41,6 +41,8 @@ class Selection(NamedTuple):
     """With `seen`: only the sums whose run began within that clock. This tree has no order either."""
     gap: tuple[int, int] = (0, 0)
     """Without the cells from the first of these HLC times until before the second."""
+    unread_before: int = 0
+    """With `seen` alone: also the cells from before this HLC time."""
 
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
@@ -65,7 +67,7 @@ class Selection(NamedTuple):
     def _has_beside(self, cell: Cell, counter: int) -> bool:
         """`counter`: of its actor in `seen`."""
         known = end_of_block(counter)
-        if cell.counter <= known:
+        if cell.counter <= known and cell.time >= self.unread_before:
             return bool(self.sums_beside) and self._is_foreign_sum(cell)
         if self.grown:
             return isinstance(cell.value, Sum) and cell.value.run <= known

@@ -108,9 +108,9 @@ def _size_of(changes: tuple[Change, ...]) -> int:
     return sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
 
 
-def _has_marks(request: PutRequest) -> bool:
+def _has_read_cells(request: PutRequest) -> bool:
     context = request.context
-    return context is not None and bool(context.marks)
+    return context is not None and (bool(context.marks) or context.since > 0)
 
 
 def _holds_cells(record: Record | None) -> bool:
@@ -481,7 +481,9 @@ class Coordinator:
             self.takes.do(key, request, w, timeout_ms, reply)
         elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
-        elif (request.repeated or _has_marks(request)) and not caught_up and repeats.needs_read(request, placement):
+        elif (
+            (request.repeated or _has_read_cells(request)) and not caught_up and repeats.needs_read(request, placement)
+        ):
             then = partial(self._put_caught_up, request, reply)
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
         else:
@@ -514,6 +516,8 @@ class Coordinator:
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
+            if earlier is None and first is None and request.context is not None and request.context.since:
+                earlier = repeats.lacks_version(found[0], request)
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return

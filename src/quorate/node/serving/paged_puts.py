@@ -6,9 +6,7 @@ from collections.abc import Callable
 
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import before_each
-from quorate.core.causality.unread import PAGED, has_paged_before
 from quorate.core.causality.version_vectors import descends, join
-from quorate.core.errors import CallerError
 from quorate.core.pages import layout, mark_trees, puts
 from quorate.core.pages.layout import is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
@@ -54,11 +52,10 @@ class PagedPuts:
         if puts.is_done(record, request, last_write_wins):
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
-        if context is not None and context.since and has_paged_before(record, context.since):
-            raise CallerError(PAGED)
         replaced = puts.replaced_by(record, context, last_write_wins)
         has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
-        if descends(replaced, record.clock) and not has_marks:
+        has_unread = context is not None and puts.unread_stand_ins(record, context.since)
+        if descends(replaced, record.clock) and not has_marks and not has_unread:
             return make(record)
         return self._replacing(self._pages(key), record, found[1], replaced, context, make)
 
@@ -72,8 +69,13 @@ class PagedPuts:
         make: Callable[[Record], Coordinated],
     ) -> Coordinated:
         """`make` adds an event to an excerpt of `record`, and removes the cells that `replaced` covers."""
-        kept = puts.staying(pages, record, replaced)
-        members = puts.stand_ins(record, kept, replaced)
+        since = 0 if context is None else context.since
+        stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
+        kept = stored
+        if members:  # Only the members that lived are replaced, and need marks.
+            record = puts.without_older(pages, record, since)
+            kept = puts.staying(pages, record, replaced)
+        members += puts.stand_ins(record, kept, replaced)
         if context is not None:
             members += puts.for_totals(pages, record, kept, context)
 
@@ -90,9 +92,9 @@ class PagedPuts:
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
             made, marks = made_by(marker)
             if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
-                return self._stored(pages, made, kept, marks)
+                return self._stored(pages, made, stored, marks)
         made, marks = made_by(ACTOR_MAX)
-        return self._stored(pages, made, kept, marks)
+        return self._stored(pages, made, stored, marks)
 
     def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
         """The members that stay are those of writers whose members the first round has kept, and those that no replica

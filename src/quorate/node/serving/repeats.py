@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
+from quorate.core.causality.version_vectors import descends
 from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
+_NOT_HELD: Final = "no node that answers holds the version that was read; read the key again"
 _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
@@ -76,6 +78,14 @@ def judge(
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     return None
+
+
+def lacks_version(record: Record | None, request: PutRequest) -> Failure | None:
+    """A put can spare only the expired cells that its coordinator holds (`core.causality.unread`)."""
+    context = request.context
+    if context is None or shows(record, request.operation) or (record and descends(record.clock, context.clock)):
+        return None
+    return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
 def _stands_beside_cells(record: Record, request: PutRequest) -> bool:

@@ -44,7 +44,7 @@ from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.unread import clock_before, strings_before, with_unread, without_strings
 from quorate.core.causality.version_vectors import descends, end_of_block
 from quorate.core.cells import has_names
-from quorate.core.changes import PATCH, Change
+from quorate.core.changes import EXCHANGE, PATCH, Change
 from quorate.core.errors import CallerError
 from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.keyspace import key_hash
@@ -85,7 +85,6 @@ _NO_TOTALS: Final = (
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
-_OLDER: Final = "this node lacks the version that was read, which has expired values to spare; read the key again"
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
@@ -111,6 +110,10 @@ def _result_beside_others(
         )
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
     return PutResult(put_context(new, replaced, own, name), count)
+
+
+def _spares_strings(change: Change) -> bool:
+    return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
 def _sparing(result: PutResult, since: int) -> PutResult:
@@ -239,8 +242,6 @@ class NewVersions:
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """The context with which a put is made. Raises `CallerError`."""
-        if seen.since and (record is None or not descends(record.clock, seen.clock)):
-            raise CallerError(_OLDER)
         if seen.marks or (record is not None and record.cells):
             self._refuse_inexact(record, seen)
         if self._view.level < NAMED_PUTS_LEVEL:
@@ -433,7 +434,7 @@ class NewVersions:
         minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
-        if record is not None and record.siblings and any(change.action == PATCH for change in changes):
+        if record is not None and record.siblings and any(map(_spares_strings, changes)):
             # The strings that a patch spares must stay the last events of their actors.
             spared = [one.actor for one in rules.spared_by_patch(record, now_ms)]
             if actor in spared:
