@@ -222,5 +222,11 @@ def test_a_part_does_not_continue_another_collection(conflicts: str, kind: str, 
     if left:
         cluster.attempt(kind)
     before = cluster.held()
-    assert "fewer members" in str(cluster.call(1, part(kind, 100, 150)))
+    assert isinstance(cluster.call(1, part(kind, 100, 150) + " RETRY" * left), Exception)
     assert cluster.held() == before
+
+
+def test_a_part_continues_a_list_that_workers_are_popping() -> None:
+    cluster = Cluster("conflicts=none")
+    cluster.attempt("list", document=large("list", 0, 100))
+    assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90

@@ -3,8 +3,9 @@
 Each part has the form of a typed value, with some of the members. The first part replaces what the key holds, and the
 others add to it. As in a scan, a member that exists from the first part to the last is in exactly one.
 
-A later part only continues a collection: the key must have as many members as came before, and it keeps its lifetime.
-Otherwise the part could bring back some of a collection that has been deleted or has expired.
+A later part only continues a collection: the key must exist, and it keeps its lifetime. Otherwise the part could bring
+back some of a collection that has been deleted or has expired. After an interruption, the key may have been recreated,
+so it must have as many members as came before. Other parts accept fewer, because workers may already be popping.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ _STEP: Final = 4
 _CONDITIONAL_ATTEMPTS: Final = 3
 """In a register. After these, a part is written without a condition, or busy clients could hold it off for ever."""
 _ENDS_SOON_MS: Final = 10_000
-_SHRUNK: Final = (
-    "the key has fewer members than the earlier parts of this collection: it has expired, or clients have removed "
-    "members. The key was left as it is; import the whole collection again to replace it"
+_GONE: Final = (
+    "the earlier parts of this collection are gone: it has expired, or clients have removed them. The key was left as "
+    "it is; import the whole collection again to replace it"
 )
 
 
@@ -106,11 +107,13 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
         return
     kind = whole.changes[0].name
     for attempts_left in reversed(range(1 + (_CONDITIONAL_ATTEMPTS if is_register else 0))):
-        found, is_continued = await _read(session, (whole.bucket, whole.key), kind, members_before)
+        found, is_continued = await _read(
+            session, (whole.bucket, whole.key), kind, members_before if is_retry else min(1, members_before)
+        )
         if is_retry and await _was_added(session, whole, changes):
             return
         if not is_continued:
-            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", _SHRUNK))
+            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", _GONE))
         write = replace(whole, changes=(*changes, *_lifetime(session, whole, found)))
         if attempts_left:
             write = replace(write, condition=IF_UNCHANGED, context=found.context)

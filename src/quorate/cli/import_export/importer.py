@@ -244,7 +244,8 @@ class Importer:
         return not await self._patience.call(partial(self._sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
-        sent_ms: float = self._sent_ms if row.line <= self._sent_line else 0
+        # The first new part of a collection after an interruption gets the checks of a retry too.
+        sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
 
         async def attempt() -> str | None:
             nonlocal sent_ms

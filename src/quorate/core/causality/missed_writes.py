@@ -2,7 +2,8 @@
 
 Increments, assignments and DEL do the same whatever the key holds, so they are sent at once. A replica that knew more
 returns the record that it held. The first event then stays as it is. The replies are computed again, and a second event
-completes the first: it replaces the values that were missed, and corrects the lifetime.
+completes the first: it replaces the values that were missed, and corrects the lifetime. It leaves a member
+that another write has replaced or removed since.
 
 The reply to an assignment or DEL says whether it was the first. Clocks cannot tell a write that was missed from a
 concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
@@ -107,6 +108,7 @@ class FirstEvent:
         informed = CellWrite(before, self.dot[0], self.time, self.now_ms, rules)
         replies = replies_of(informed, requests)
         replaces = self._misses_values(before, requests)
+        overtaken = self._overtaken(second, requests)
         withdrawn = 0
         for place, changes in enumerate(requests):
             reply, first = replies[place], self.replies[place]
@@ -114,7 +116,8 @@ class FirstEvent:
             if isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
                 # A DEL also removes what has arrived since its first event.
-                if replaces and replies_of(second, [changes]) == [(1,)] and changes == DELETE:
+                again = tuple([one for one in changes if one.name not in overtaken])
+                if replaces and again and replies_of(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
             elif not self._was_wrong(changes[0], reply, informed):
                 replies[place] = first
@@ -134,6 +137,12 @@ class FirstEvent:
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
         return [None for _ in replies] if self._expired_wrongly(second, informed) else replies
+
+    def _overtaken(self, second: CellWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
+        """The names whose new cells a later write has replaced or removed. They must not be assigned again."""
+        found, names = second.event.found, {one.name for changes in requests for one in changes if one.action == ASSIGN}
+        standing = [cell for name in names for cells in (found.cells, found.expired) for cell in cells_of(cells, name)]
+        return names - {cell.name for cell in standing if cell.dot == self.dot}
 
     def _expired_wrongly(self, second: CellWrite, informed: CellWrite) -> bool:
         """Have the event's cells expired, although the lifetime that they should have got has not ended?"""
