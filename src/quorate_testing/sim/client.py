@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality.dotted_version_vectors import without_unread_strings
 from quorate.core.record import EMPTY_CONTEXT, Context
 from quorate.core.store import (
     Failure,
@@ -140,7 +141,7 @@ class Client:
             value=value,
             delete=delete,
             operation=operation,
-            context=context.clock if context is not None else None,
+            context=without_unread_strings(context).clock if context is not None else None,
             w=self._workload.fixed(bucket, w or cluster.defaults.w),
             strict=strict or bucket in self._workload.strict_buckets,
             invoked_us=cluster.loop.now_us,

@@ -25,6 +25,7 @@ from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command
 from quorate.core.causality.context import decode_context
+from quorate.core.causality.dotted_version_vectors import without_unread_strings
 from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.core.record import VersionVector
@@ -267,7 +268,7 @@ class Client:
             value=value,
             delete=delete,
             operation=stored_operation(self._operation),
-            context=None if context is None else decode_context(context).clock,
+            context=None if context is None else without_unread_strings(decode_context(context)).clock,
             w=w or QUORUM,
             strict=strict or bucket in STRICT,
             invoked_us=now_us(),
