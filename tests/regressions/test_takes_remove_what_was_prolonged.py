@@ -5,10 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from quorate.core.causality.unread import UNREAD_MAX
+from quorate.core.limits import SIBLINGS_MAX
+from quorate.core.record import Record, check
+from quorate.core.store import PutResult
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, MEMBERS, US, Regions
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect, deleted, gone
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key, race
+from tests.unit.small_cluster import SmallCluster
 
 CASES: list[tuple[str, str, str, Any]] = [
     ("INCRBY @ 100", "GETSET @ 0", "GET @", b"100"),
@@ -133,3 +140,58 @@ def test_drains_and_increments_in_one_event_beside_an_expired_counter(drain: str
     replies = race(cluster, *[(0, cluster.first, on_key(0, line)) for line in lines])
     taken = [int(reply) for reply in replies if isinstance(reply, bytes)]
     assert sum(taken) + int(cluster.call(cluster.second, on_key(0, "GET @")) or 0) == 31
+
+
+def record_at(cluster: Any, number: int) -> Record:
+    key = stored_key(cluster, b"{k}%d" % number)
+    return next(filter(None, [node.storage.records.previous(key)[0] for node in cluster.nodes.values()]))
+
+
+@pytest.mark.parametrize("change", ["EXISTS @", "PERSIST @"])
+def test_the_context_of_a_reply_keeps_expired_cells_expired(change: str) -> None:
+    cluster = Regions()
+    for number, node in enumerate((1, 3, 5)):
+        prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the cell.
+        value = run(cluster, node, number, "KV.DEL @ CTX ?; KV.PUT @ 4 CTX !; GET @")
+        assert value == b"4"
+        assert cluster.call(US, on_key(number, "wait 1000; GET @")) == (b"4" if change == "EXISTS @" else b"5")
+
+
+@pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
+def test_a_string_stays_whose_actor_has_written_cells_since(more: str) -> None:
+    cluster = Regions()
+    for number, node in enumerate((1, 3, 5)):
+        cluster.call(node, on_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
+        assert cluster.call(US, on_key(number, "PERSIST @; wait 60")) == 1
+        run(cluster, node, number, "SADD @ a; KV.PUT @ tea CTX ?" + more)
+        check(record_at(cluster, number))
+        assert [row[0] for row in cluster.call(US, on_key(number, "wait 1000; KV.GET @"))[1]] == [b"milk", b"tea"]
+
+
+@pytest.mark.parametrize("creation", ["SET @ 50", "SET @ 50; INCR @"])
+def test_a_key_that_keeps_expiring_stays_writable_and_small(creation: str) -> None:
+    cluster = Regions()
+    cluster.call(EU, on_key(0, f"{creation}; PEXPIRE @ 500; wait 510"))
+    for _ in range(SIBLINGS_MAX + 10):
+        assert run(cluster, EU, 0, "KV.PUT @ 1 CTX ?; PEXPIRE @ 5") == 1
+        cluster.world.run(10)
+    record = record_at(cluster, 0)
+    assert max(len(record.siblings), len(record.clock)) <= UNREAD_MAX + 4
+    assert b"50" in [one.value for one in record.siblings]
+
+
+def test_expired_strings_make_room_for_a_large_value() -> None:
+    cluster = Regions()
+    for _ in range(3):
+        assert run(cluster, EU, 0, f"KV.PUT @ {'x' * 7_500_000} CTX ?; PEXPIRE @ 5") == 1
+        cluster.world.run(10)
+
+
+def test_a_context_is_accepted_after_its_version_was_collected() -> None:
+    cluster = SmallCluster(options=OPTIONS)
+    node = deleted(cluster)[0]
+    context = cluster.get(node, b"k").context
+    cluster.wait(hours=GRACE_HOURS + 1)
+    collect(cluster)
+    assert gone(cluster)
+    assert isinstance(cluster.put(node, b"k", b"v", context=replace(context, since=context.time)), PutResult)

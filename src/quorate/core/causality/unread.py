@@ -9,6 +9,8 @@ boundary.
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from quorate.core.causality.cell_events import Rules
@@ -18,10 +20,16 @@ from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import LATEST, has_names, value_cells
 from quorate.core.generations import boundary_at, generation_of
-from quorate.core.limits import SIBLINGS_MAX
+from quorate.core.limits import RECORD_BYTES_MAX, SIBLINGS_MAX
 from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Record, Sibling, VersionVector
+from quorate.core.store import put_context
 from quorate.core.sums import totals_in
+
+UNREAD_MAX: Final = SIBLINGS_MAX // 3
+"""How many expired strings a put spares. Each has an actor of its own, and takes the place of a concurrent value."""
+_STRINGS_BYTES_MAX: Final = RECORD_BYTES_MAX * 7 // 8
+"""Of those strings and the new value. The rest is for cells and concurrent values."""
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
@@ -30,7 +38,11 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         unread = rules.spared_by_patch(record, now_ms, SIBLINGS_MAX)
         if not unread:
             return context
-        context = with_shown(context, without_strings(record, unread).siblings)
+        read = without_strings(record, unread).siblings
+        context, end = with_shown(context, read), max([one.time for one in unread]) + 1
+        is_last = all(one.counter == record.clock[one.actor] for one in unread)
+        if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
+            return replace(context, time=max(context.time, end), since=end)  # Its actor has changed cells since.
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = generation_of(record, now_ms)
     since, unread = found.since, strings_before(record, found.since)
@@ -38,14 +50,51 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         return context
     if not (found.expired or unread or (is_paged(record) and hidden_before(record, now_ms))):
         return context
-    expired = set(found.expired)
-    marks = totals_in(tuple([cell for cell in record.cells if cell not in expired]))
+    hidden = set(found.expired)
+    marks = totals_in(tuple([cell for cell in record.cells if cell not in hidden]))
     context = with_shown(context, without_strings(record, unread).siblings)
     return replace(context, time=max(context.time, since), marks=marks, since=since)
 
 
 def strings_before(record: Record, since: int) -> list[Sibling]:
     return [one for one in record.siblings if one.kind != TOMBSTONE and one.time < since]
+
+
+def without_room(strings: list[Sibling], new_bytes: int, now_ms: int) -> list[Sibling]:
+    """Those of the unread `strings` that a put of `new_bytes` replaces after all, so that it is not refused for them.
+
+    An unreachable replica knows the oldest, and other regions the latest or the one that lived longest.
+    """
+    expired = sorted([one for one in strings if 0 < one.expiry_ms <= now_ms], key=lambda one: one.time)
+    ranks = {one.dot: min(place, len(expired) - 1 - place) for place, one in enumerate(expired)}
+    if expired:
+        ranks[max(expired, key=lambda one: one.expiry_ms - (one.time >> LOGICAL_BITS)).dot] = -1
+    expired.sort(key=lambda one: ranks[one.dot])
+    for place, one in enumerate(expired):
+        new_bytes += len(one.value)
+        if place == UNREAD_MAX or new_bytes > _STRINGS_BYTES_MAX:
+            return expired[place:]
+    return []
+
+
+def with_room(seen: Context, record: Record, new_bytes: int, now_ms: int) -> Context:
+    """`seen`, whose `Context.unread` leaves room for the put."""
+    unread = [
+        one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
+    ]
+    replaced = [one.actor for one in without_room(unread, new_bytes, now_ms)]
+    return replace(seen, unread=tuple([actor for actor in seen.unread if actor not in replaced]))
+
+
+def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
+    """`put_context` for a writer whose context had `since`.
+
+    It covers the expired values together with their boundary. They would live again if a put removed only that.
+    """
+    if not since:
+        return put_context(record, seen, own, name)
+    unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
+    return replace(put_context(without_strings(record, unread), seen, own, name), since=since)
 
 
 def without_strings(record: Record, strings: list[Sibling]) -> Record:
@@ -63,8 +112,9 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
 def with_unread(new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot) -> Record:
     """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
     standing = set(new.cells)
-    cells: Cells = tuple([cell for cell in value_cells(old.cells) if cell.time < since and cell not in standing])
-    if cells:
+    expired = [cell for cell in value_cells(old.cells) if cell.time < since]
+    cells: Cells = tuple([cell for cell in expired if cell not in standing])
+    if expired or strings:
         cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *new.cells), key=place_of))
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
     return Record(new.clock, siblings, cells or new.cells)

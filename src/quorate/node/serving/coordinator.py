@@ -517,7 +517,7 @@ class Coordinator:
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
             if earlier is None and first is None and request.context is not None and request.context.since:
-                earlier = repeats.lacks_version(found[0], request)
+                earlier = repeats.lacks_version(self, placement, found[0], request)
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return

@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
+from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.unread import context_after_put
 from quorate.core.causality.version_vectors import descends
 from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
@@ -26,7 +27,7 @@ from quorate.core.pages.puts import unread
 from quorate.core.record import Record, encode_record
 from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
-from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult, put_context
+from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
 from quorate.node.storage.new_versions import Coordinated
 from quorate.node.storage.records import Previous
 from quorate.node.view import Placement
@@ -62,9 +63,10 @@ def judge(
         if record is None:
             return Failure("unknown", FORGOTTEN)
         seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
-        context = put_context(unread(record, seen), seen, None, key_hash(key))
         since = 0 if request.context is None else request.context.since
-        result = PutResult(replace(context, since=since), len(record.siblings))
+        result = PutResult(
+            context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(record.siblings)
+        )
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):
         return Failure("unknown", FORGOTTEN)
@@ -80,11 +82,16 @@ def judge(
     return None
 
 
-def lacks_version(record: Record | None, request: PutRequest) -> Failure | None:
+def lacks_version(
+    coordinator: Coordinator, placement: Placement, record: Record | None, request: PutRequest
+) -> Failure | None:
     """A put can spare only the expired cells that its coordinator holds (`core.causality.unread`)."""
     context = request.context
     if context is None or shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
+    is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < coordinator.ports.clock.wall_ms()
+    if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
+        return None  # It was deleted and collected, and a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 

@@ -41,7 +41,15 @@ from quorate.core.causality.dotted_version_vectors import (
     without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
-from quorate.core.causality.unread import clock_before, strings_before, with_unread, without_strings
+from quorate.core.causality.unread import (
+    clock_before,
+    context_after_put,
+    strings_before,
+    with_room,
+    with_unread,
+    without_room,
+    without_strings,
+)
 from quorate.core.causality.version_vectors import descends, end_of_block
 from quorate.core.cells import has_names
 from quorate.core.changes import EXCHANGE, PATCH, Change
@@ -64,7 +72,7 @@ from quorate.core.record import (
     decode_record,
     encode_record,
 )
-from quorate.core.store import PutRequest, PutResult, put_context
+from quorate.core.store import PutRequest, PutResult
 from quorate.core.sums import lacks_totals, outgrows_log, resets_in, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
@@ -99,7 +107,7 @@ class Redo:
 
 
 def _result_beside_others(
-    old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int
+    old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
     """The result of a put by `actor` that leaves other siblings or cells. Raises `CallerError` for too many."""
     count = len(new.siblings)
@@ -109,25 +117,23 @@ def _result_beside_others(
             "replace them"
         )
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
-    return PutResult(put_context(new, replaced, own, name), count)
+    return PutResult(context_after_put(new, replaced, own, name, since), count)
 
 
 def _spares_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
-def _sparing(result: PutResult, since: int) -> PutResult:
-    """Its writer has not seen what had expired at its read (`Context.since`)."""
-    return replace(result, context=replace(result.context, since=since)) if since else result
+def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
+    clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
+    return PutResult(context_after_put(record, clock, done, name, since), len(record.siblings))
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, seen: Context | None, name: int) -> Coordinated:
     """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
     if not request.repeated:
         raise CallerError(ENDED)
-    context = put_context(record, {} if seen is None else seen.clock, None, name)
-    result = _sparing(PutResult(context, len(record.siblings)), 0 if seen is None else seen.since)
-    return result, encode_record(record), marker, NO_PREVIOUS, False
+    return _result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
@@ -188,6 +194,8 @@ class NewVersions:
         if seen is not None:
             if seen.key_hash != name and seen.key_hash:
                 raise CallerError(FOREIGN_CONTEXT)
+            if seen.unread and record is not None:
+                seen = with_room(seen, record, len(request.value), self._clock.wall_ms())
             seen = without_unseen_rounds(record, seen)
         replaces_all = seen is None or last_write_wins
         if operation and record is not None:
@@ -271,10 +279,9 @@ class NewVersions:
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.cells:
-            context = client_context(record, name)
+            result = PutResult(client_context(record, name), len(record.siblings))
         else:
-            context = put_context(record, {} if seen is None else seen.clock, done, name)
-        result = _sparing(PutResult(context, len(record.siblings)), 0 if seen is None else seen.since)
+            result = _result_of_retry(record, seen, done, name)
         return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
 
     def _add(
@@ -307,10 +314,10 @@ class NewVersions:
                 vouched = vouched and remembers(marker, here.clock, seen.clock)
             context = join_contexts(here, seen) if replaces_all else seen
         replaced = context.clock if keeps_cells is None else keeps_cells
-        unread = strings_before(record, since) if since and record is not None and not replaces_all else []
-        replaced = clock_before(unread, replaced) if unread else replaced
+        unread = self._unread(record, since, len(value)) if since and record is not None and not replaces_all else []
+        free = clock_before(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
-            record, marker if vouched else 0, None if replaces_all and keeps_cells is None else replaced
+            record, marker if vouched else 0, None if replaces_all and keeps_cells is None else free
         )
         time = self._hybrid_clock.tick(self._clock.wall_ms(), max(here.time, context.time))
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
@@ -328,8 +335,13 @@ class NewVersions:
             )
         if len(new.siblings) == 1 and not new.cells:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
-        result = _sparing(_result_beside_others(record, new, actor, replaced, name), since)
+        result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _unread(self, record: Record, since: int, new_bytes: int) -> list[Sibling]:
+        strings = strings_before(record, since)
+        replaced = without_room(strings, new_bytes, self._clock.wall_ms())
+        return [one for one in strings if one not in replaced]
 
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
         """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
