@@ -195,3 +195,18 @@ def test_a_context_is_accepted_after_its_version_was_collected() -> None:
     collect(cluster)
     assert gone(cluster)
     assert isinstance(cluster.put(node, b"k", b"v", context=replace(context, since=context.time)), PutResult)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_generations_that_begin_with_a_put_do_not_pile_up(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(0, "HSET @ milk 1; EXPIRE @ 2"))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.first, on_key(0, "PERSIST @; wait 2500"))
+    for _ in range(80):
+        assert run(cluster, cluster.second, 0, "KV.PUT @ 1 CTX ?; INCR @; PEXPIRE @ 5") == 1
+        cluster.world.run(200)
+    record = cluster.nodes[cluster.second].storage.records.previous(stored_key(cluster, b"{k}0"))[0]
+    check(record)
+    assert len(record.cells) < 75
+    assert b"hmilk" in [cell.name for cell in record.cells]

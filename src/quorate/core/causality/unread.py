@@ -9,17 +9,18 @@ boundary.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.cell_events import BOUNDARIES_MAX, Rules
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import with_shown
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
-from quorate.core.cells import LATEST, has_names, value_cells
-from quorate.core.generations import boundary_at, generation_of
+from quorate.core.cells import LATEST, has_names, lifetime_cells, value_cells
+from quorate.core.generations import boundary_at, generation_of, is_boundary
 from quorate.core.limits import RECORD_BYTES_MAX, SIBLINGS_MAX
 from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Record, Sibling, VersionVector
@@ -109,11 +110,25 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
     return {actor: counter for actor, counter in lowered.items() if counter}
 
 
+def _generations_kept(record: Record, expired: list[Cell]) -> list[Cell]:
+    """The oldest and the latest generations among `expired`, with the boundaries between them.
+
+    Writes of cells drop generations only when they find the key expired, which they never do after a put.
+    """
+    times = sorted([cell.time for cell in expired])
+    after = {bisect_left(times, cell.time): cell for cell in lifetime_cells(record.cells) if is_boundary(cell)}
+    boundaries = [after[count] for count in sorted(after) if count]
+    if len(boundaries) <= 2 * BOUNDARIES_MAX:
+        return boundaries + expired
+    begin, end = boundaries[BOUNDARIES_MAX - 1].time, boundaries[-BOUNDARIES_MAX].time
+    return [cell for cell in boundaries + expired if not begin <= cell.time < end]
+
+
 def with_unread(new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot) -> Record:
     """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
-    standing = set(new.cells)
     expired = [cell for cell in value_cells(old.cells) if cell.time < since]
-    cells: Cells = tuple([cell for cell in expired if cell not in standing])
+    standing = set(new.cells)
+    cells: Cells = tuple([cell for cell in _generations_kept(old, expired) if cell not in standing])
     if expired or strings:
         cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *new.cells), key=place_of))
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
