@@ -210,3 +210,17 @@ def test_generations_that_begin_with_a_put_do_not_pile_up(conflicts: str) -> Non
     check(record)
     assert len(record.cells) < 75
     assert b"hmilk" in [cell.name for cell in record.cells]
+
+
+def test_a_fresh_context_works_in_the_other_region() -> None:
+    cluster = Regions()
+    prolong(cluster, 0, "INCRBY @ 100", "EXISTS @")
+    context = cluster.call(EU, on_key(0, "INCR @; KV.GET @"))[0].decode()
+    assert cluster.call(US, on_key(0, f"KV.PUT @ 5 CTX {context}; wait 1000; GET @")) == b"5"
+
+
+def test_a_replaced_lifetime_does_not_apply_beside_spared_cells() -> None:
+    cluster = Regions()
+    prolong(cluster, 0, "SADD @ a", "EXISTS @")
+    context = cluster.call(EU, on_key(0, "SADD @ b; KV.GET @"))[0].decode()
+    assert cluster.call(EU, on_key(0, f"EXPIRE @ 900; KV.PUT @ v CTX {context} TTL 100; TTL @")) == 100

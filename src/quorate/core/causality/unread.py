@@ -23,7 +23,7 @@ from quorate.core.cells import LATEST, has_names, lifetime_cells, value_cells
 from quorate.core.generations import boundary_at, generation_of, is_boundary
 from quorate.core.limits import RECORD_BYTES_MAX, SIBLINGS_MAX
 from quorate.core.pages.layout import hidden_before, is_paged
-from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Record, Sibling, VersionVector
+from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Lifetime, Record, Sibling, VersionVector
 from quorate.core.store import put_context
 from quorate.core.sums import totals_in
 
@@ -124,12 +124,18 @@ def _generations_kept(record: Record, expired: list[Cell]) -> list[Cell]:
     return [cell for cell in boundaries + expired if not begin <= cell.time < end]
 
 
+def _claims_from(cell: Cell, since: int) -> bool:
+    return isinstance(cell.value, Lifetime) and cell.value.since >= since
+
+
 def with_unread(new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot) -> Record:
     """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
     expired = [cell for cell in value_cells(old.cells) if cell.time < since]
     standing = set(new.cells)
     cells: Cells = tuple([cell for cell in _generations_kept(old, expired) if cell not in standing])
     if expired or strings:
-        cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *new.cells), key=place_of))
+        # Beside any cells, even expired ones, the replaced generation's lifetime would apply to the new value.
+        others = new.cells if has_names(new.cells) else [cell for cell in new.cells if not _claims_from(cell, since)]
+        cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *others), key=place_of))
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
     return Record(new.clock, siblings, cells or new.cells)

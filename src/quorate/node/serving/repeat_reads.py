@@ -1,11 +1,12 @@
 """Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`), or has all the
-totals that a partial context has seen (`core.sums`)."""
+totals that a partial context has seen (`core.sums`), or the cells that a context spares (`core.causality.unread`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from quorate.core.causality.version_vectors import descends
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.messages import Read, Status
 from quorate.core.pages.layout import may_be_paged
@@ -49,7 +50,7 @@ async def _catch_up(
     # Replicas are silent in the first moment of a partition. The write then needs most of its time for fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(coordinator, bucket, placement, key, read_ms)]
-    if not optional:
+    if not optional or _lacks_version(coordinator, key, request):
         reads += [_read_far(coordinator, bucket, replicas, key, timeout_ms) for replicas in placement.far]
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
@@ -66,6 +67,18 @@ async def _catch_up(
     if silent and not optional:
         return coordinator.peers.failure("unknown", _NOT_LOOKED_UP, silent)
     return max(1, int(ends_ms - clock.monotonic_ms()))
+
+
+def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
+    """True if the put has to spare expired cells, and its context may come from a read in another region."""
+    context = request.context
+    if context is None or not context.since:
+        return False
+    try:
+        record = coordinator.storage.records.previous(key)[0]
+    except StorageError:
+        return False  # The put reports it.
+    return record is None or not descends(record.clock, context.clock)
 
 
 def _read_near(
