@@ -46,7 +46,8 @@ def run(cluster: Any, node: int, number: int, lines: str) -> Any:
 
 
 def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST @") -> None:
-    cluster.call(EU, on_key(number, f"{creation}; PEXPIRE @ 2000; wait 1950"))
+    lines = on_key(number, f"{creation}; PEXPIRE @ 2000; wait 1950")
+    cluster.call(EU, lines.replace("RETRIED", f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:1001"))
     assert cluster.call(US, on_key(number, f"{change}")) == 1
     assert cluster.call(EU, on_key(number, "wait 50; EXISTS @")) == 0
 
@@ -73,7 +74,7 @@ def test_without_an_extension_nothing_returns() -> None:
     assert found == [b"0", b"2", b"0", None, None, None, None, 0, None, None, b"5", b"5", [], 0]
 
 
-@pytest.mark.parametrize("creation", ["SET @ milk", "KV.PUT @ milk OP 7"])
+@pytest.mark.parametrize("creation", ["SET @ milk", "KV.PUT @ milk OP 7", "KV.PUT @ milk OP 7 RETRIED"])
 @pytest.mark.parametrize(
     ("writes", "values"),
     [

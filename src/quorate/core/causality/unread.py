@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.core.causality.cell_events import BOUNDARIES_MAX, Rules
 from quorate.core.causality.cells import place_of
-from quorate.core.causality.dotted_version_vectors import with_shown
+from quorate.core.causality.dotted_version_vectors import context_of, with_shown
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import LATEST, has_names, lifetime_cells, value_cells
@@ -40,7 +40,7 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         if not unread:
             return context
         read = without_strings(record, unread).siblings
-        context, end = with_shown(context, read), max([one.time for one in unread]) + 1
+        context, end = _showing(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
             return replace(context, time=max(context.time, end), since=end)  # Its actor has changed cells since.
@@ -53,8 +53,13 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         return context
     hidden = set(found.expired)
     marks = totals_in(tuple([cell for cell in record.cells if cell not in hidden]))
-    context = with_shown(context, without_strings(record, unread).siblings)
+    context = _showing(context, without_strings(record, unread).siblings)
     return replace(context, time=max(context.time, since), marks=marks, since=since)
+
+
+def _showing(context: Context, read: list[Sibling]) -> Context:
+    """A value that was retried lists its own operation as ended, so the lists of unread values must not pass on."""
+    return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
 def strings_before(record: Record, since: int) -> list[Sibling]:
