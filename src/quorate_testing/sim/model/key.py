@@ -73,7 +73,8 @@ class Key:
         self.choose = choose = step.choose
         self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
         self.live = self._without_expired_siblings(unexpired(self._without_stray_lifetimes(), step.now, choose))
-        types = sorted({fact.type for fact in self.live} - {LIFETIME})
+        # The type that was changed last comes first. It is the likely one, and a wrong guess can be costly.
+        types = list(dict.fromkeys([fact.type for fact in reversed(self.live) if fact.type != LIFETIME]))
         self.type = choose.one_of(types) if types else ""
         """Empty if the key does not exist. If concurrent writes left several types, one hides the others."""
         self.hides_another_type = len(types) > 1
