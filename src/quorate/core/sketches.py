@@ -8,7 +8,7 @@ The log reaches back as far as a reset can be under way. A replica that is cut o
 it had received. So the actor then leaves the sketch as it is, with its log, and begins another.
 
 An addition is dropped from the log if a later one has raised the same register as high. No reset sees only the later
-one, so this is exact. That leaves about five for each register after a million elements.
+one, so this is exact. It leaves only a few additions for each register.
 
 The bytes are the registers, `_HEAD`, and for each event `_EVENT` and its additions.
 """
