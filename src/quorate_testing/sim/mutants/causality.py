@@ -173,10 +173,10 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
 
 @mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
-    def put_context(record: Record, seen: Any, own: Any, key_hash: int) -> Any:
+    def context_after_put(record: Record, seen: Any, own: Any, key_hash: int, since: int) -> Any:
         return dotted_version_vectors.context_of(record, key_hash)
 
-    patches.replace(new_versions, "put_context", put_context)
+    patches.replace(new_versions, "context_after_put", context_after_put)
 
 
 @mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"))
