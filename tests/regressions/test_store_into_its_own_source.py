@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -12,9 +12,11 @@ from quorate.core import rescoring
 from quorate.core.changes import IF_GREATER, RESCORE, Change, are_possible
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.pages.adoption import is_builder
+from quorate.core.store import PutRequest
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import in_place
+from quorate.node.serving import claims
 from tests.regressions import test_quick_generations_drop_a_prolonged_value
 from tests.unit import resp_session
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, apart, on_key, race
@@ -113,6 +115,92 @@ def test_stores_of_one_key_run_one_after_the_other(conflicts: str, one: str, oth
         sent = (8, cluster.second, on_key(number, one)), (number, cluster.fallback, on_key(number, other))
         found.add((*race(cluster, *sent), held(cluster, cluster.first, number)))
     assert found == right
+
+
+class Stalled:
+    """A store at the node `second`, whose first write waits until `resume`."""
+
+    def __init__(self, cluster: Cluster, line: str) -> None:
+        self._cluster, self._node, self._held = cluster, cluster.nodes[cluster.second], list[Any]()
+        ports, store = cluster.ports[cluster.second], cast(Any, self)
+        self._session = resp_session.Session(server=RespServer(store, ports, ports))
+        self._session.connection.data_received(resp_session.command(*on_key(0, line).split()))
+        cluster.run_until(lambda: bool(self._held), "the store writes")
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._node, name)
+
+    def put(self, request: PutRequest, reply: Any) -> None:
+        if self._held or claims.is_claim(request):
+            self._node.put(request, reply)
+        else:
+            self._held += [request, reply]
+
+    def resume(self) -> None:
+        self._node.put(*self._held)
+
+    def reply(self) -> Any:
+        return self._session.replies()[0]
+
+    def finish(self) -> Any:
+        self.resume()
+        self._cluster.world.run(3_000)
+        return self.reply()
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("slow", "other", "right"),
+    [
+        ("ZDIFFSTORE @ 2 @ @d", "ZUNIONSTORE @ 1 @ WEIGHTS 0.5", (2, 1, "k=10")),
+        ("ZRANGESTORE @ @ 1 -1", "ZRANGESTORE @ @ 1 -1", (1, 0, "")),
+        ("ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ 0 0", (1, 2, "m=11 n=2")),
+    ],
+)
+def test_a_store_that_has_lost_its_claim_begins_again(conflicts: str, slow: str, other: str, right: object) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(0, SCORES))
+    store = Stalled(cluster, slow)
+    reply = cluster.call(cluster.fallback, on_key(0, other))
+    assert (reply, store.finish(), held(cluster, cluster.first, 0)) == right
+
+
+def test_a_late_replacement_waits_for_the_store_that_has_its_claim() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, SCORES))
+    replacement = Stalled(cluster, "ZUNIONSTORE @ 2 @ @")
+    removal = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    cluster.world.at(50, removal.resume)
+    assert (replacement.finish(), removal.reply(), held(cluster, cluster.first, 0)) == (1, 1, "k=40")
+
+
+def test_a_store_keeps_its_claim_during_its_write() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, SCORES))
+    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    cluster.world.run(claims.HOLD_MS)
+    cluster.world.at(1, store.resume)
+    (other,) = race(cluster, (3, cluster.first, on_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")))
+    assert (store.reply(), other, held(cluster, cluster.first, 0)) == (1, 1, "k=10")
+
+
+def test_a_slow_store_outlasts_other_writes() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, SCORES))
+    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    assert cluster.call(cluster.fallback, on_key(0, "wait 1500; ZINCRBY @ 1 k; ZREM @ x; EXPIRE @ 100")) == 1
+    assert (store.finish(), held(cluster, cluster.first, 0)) == (1, "k=21")
+
+
+def test_a_store_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, SCORES))
+    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    cluster.part(cluster.first)
+    assert cluster.call(cluster.fallback, on_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")) == 2
+    cluster.heal()
+    cluster.world.run(2_000)
+    assert str(store.finish()).startswith("UNKNOWN")
 
 
 def test_many_stores_of_one_key_all_get_their_turn() -> None:

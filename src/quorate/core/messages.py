@@ -668,6 +668,8 @@ class TurnAsk(_Request, frozen=True, tag=220):
     """When the command began to wait, in Unix time."""
     until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """The latest HLC time that the sender's write will have."""
+    is_target: bool = False
+    """As `core.turns.Grant.is_target`."""
 
 
 class TurnEnd(_Message, frozen=True, tag=221):

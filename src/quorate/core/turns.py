@@ -39,7 +39,7 @@ TURNS_LEVEL: Final = 3
 WRITE: Final = 0
 """For a command that `takes_turn`."""
 MOVE: Final = 1
-"""For a claim of RENAME or SMOVE (`node.serving.claims`)."""
+"""For a claim of RENAME, SMOVE or a …STORE (`node.serving.claims`)."""
 LIFETIME: Final = 2
 """For a change of a string's lifetime. It merges with all other writes, but a move would miss it."""
 TAKE: Final = 3
@@ -55,6 +55,7 @@ FIRST_REGION_ROUND_TRIPS: Final = 8
 KEPT_MS: Final = 60_000
 """How long a grant lasts that nothing takes over."""
 GRANTS_MAX: Final = 100_000
+CLAIM_LAPSED: Final = "another command has taken the key's turn, and nothing was written; repeat the command"
 
 
 def takes_turn(changes: tuple[Change, ...]) -> bool:
@@ -92,6 +93,8 @@ class Grant:
         self.kind = kind
         self.since_ms = since_ms
         self.until = until
+        self.is_target = False
+        """It is for the claim of a target. After its time others go ahead, but only another claim takes it over."""
         self.is_granted = False
         self.ends_ms = 0.0
 
@@ -125,7 +128,7 @@ class TurnTable:
         asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
         if asked.is_granted:
             for one in rivals:
-                if one.ends_ms <= now_ms:
+                if one.ends_ms <= now_ms and (asked.kind == MOVE or not one.is_target):
                     self._take_over(one, now_ms)
         else:
             self._refused[place] = asked

@@ -43,6 +43,7 @@ _NO_TURN: Final = "the coordinator of a key did not answer, and nothing was writ
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _IN_BOTH: Final = "the value was copied, and is still in the old key too"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
+_OVERTAKEN: Final = Failure("unknown", "another store or move may have written the key at the same time")
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
@@ -75,22 +76,39 @@ async def take_string(session: Session, key: Key, value_of: Callable[[GetResult]
 async def in_turn(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
     """Run `body`, which reads and then writes `key`, with the claim of a target. Waits for it until about `ends_ms`.
 
-    That claim needs no majority and no other region. Without a majority, or once the claim has lapsed, `body` is
-    concurrent with other holders, so its write must be one that merges.
+    If the claim has lapsed, the write fails with `CLAIM_LAPSED`. The claim needs no majority and no other region, so
+    the write must be one that merges.
     """
-    return await _with_claims(session, None, [key], body, ends_ms)
+    session.claim = token = _new_token(session)
+    try:
+        await claim_target(session, key, ends_ms)
+        result = await body(session)
+    except Exception:
+        await _release(session, [key], token)
+        raise
+    if not await _release(session, [key], token) and session.has_written:
+        session.progress = "the result is stored"
+        raise Failed(_OVERTAKEN)
+    return result
 
 
-async def _with_claims(
-    session: Session, source: Key | None, keys: list[Key], body: Callable[[Session], Operation[T]], ends_ms: float = 0
-) -> T:
-    token = int(session.database.random() * 2**53)
+async def claim_target(session: Session, key: Key, ends_ms: float = 0) -> None:
+    """Take the claim of `in_turn`. If it is taken again, others may have written the key in between."""
+    await _claim(session, key, Change(CLAIM_TARGET, b"", session.claim), ends_ms)
+
+
+def _new_token(session: Session) -> int:
+    return int(session.database.random() * 2**53) or 1
+
+
+async def _with_claims(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
+    token = _new_token(session)
     asked: list[Key] = []
     try:
         for key in sorted(keys):  # One order for all moves, so that no two wait for each other.
             asked.append(key)
             claim = Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token)
-            answer = await _claim(session, key, claim, ends_ms)
+            answer = await _claim(session, key, claim)
             if key == source and session.coordinates_edits(key):
                 session.claimed = key, answer.context.clock
         result = await body(session)
@@ -98,13 +116,13 @@ async def _with_claims(
         await _release(session, asked, token)
         raise
     lasted = await _release(session, asked, token)
-    if source is not None and source not in lasted and session.has_written:
+    if source not in lasted and session.has_written:
         session.progress = "the value was removed" if len(keys) == 1 else "the value was moved"
         raise Failed(_RACED)
     return result
 
 
-async def _claim(session: Session, key: Key, claim: Change, ends_ms: float) -> PutResult:
+async def _claim(session: Session, key: Key, claim: Change, ends_ms: float = 0) -> PutResult:
     while isinstance(answer := await _ask(session, key, claim), Failure):
         if answer.kind == "unknown":
             raise Failed(replace(answer, kind="unavailable", message=_NO_TURN))
@@ -117,12 +135,13 @@ async def _claim(session: Session, key: Key, claim: Change, ends_ms: float) -> P
 async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:
     """A claim stores nothing, so it does not count as a write of the command."""
     apart = session.fork()
+    apart.claim = 0
     return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
 
 
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Returns the keys whose claims had lasted."""
-    session.claimed = None
+    session.claimed, session.claim = None, 0
     answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 

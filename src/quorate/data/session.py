@@ -93,6 +93,8 @@ class Session:
         """A commit of several keys needs no receipt: its mark shows the outcome for `ISOLATED_MS_MAX`."""
         self.claimed: tuple[Key, VersionVector] | None = None
         """The source of a move, and the writes that a read of it must include (`moves`)."""
+        self.claim = 0
+        """The token of the claim that its writes depend on (`moves.in_turn`)."""
         self.moved: tuple[Key, MovedCopy] | None = None
         """The target of a move, if other regions need its copy."""
         self.read_before_write: GetResult | None = None
@@ -199,6 +201,8 @@ class Session:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
         if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
             request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
+        if self.claim:
+            request = replace(request, claim=self.claim)
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure

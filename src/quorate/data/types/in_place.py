@@ -7,7 +7,8 @@ SMOVE do, however busy the key is. From feature level 6, the coordinator also ap
 finds (`core.rescoring`).
 
 Two such commands would not merge: a new score is a new version, which the other's removal spares. So each holds a claim
-on the key from its read to its write (`moves.in_turn`). The claim also holds back changes of the lifetime.
+on the key from its read to its write (`moves.in_turn`). A command that has lost its claim begins again. The claim also
+holds back changes of the lifetime.
 
 If one write of members cannot express the result, the command replaces the key on condition that it is still as it was
 read, and otherwise begins again.
@@ -42,7 +43,7 @@ from quorate.core.pages.adoption import HAS_CHANGED, Adoption
 from quorate.core.record_types import Cells, VersionVector
 from quorate.core.rescoring import RESCORING_LEVEL
 from quorate.core.store import GetResult, PutRequest
-from quorate.core.turns import takes_turn
+from quorate.core.turns import CLAIM_LAPSED, takes_turn
 from quorate.data import built_trees, moves, paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, NEVER
@@ -125,7 +126,9 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
         try:
             return await moves.in_turn(session, target, attempt, ends_ms)
         except Failed as error:
-            if error.failure.message != HAS_CHANGED:
+            if error.failure.message == CLAIM_LAPSED:
+                last_read = None  # The condition of the write was not tested.
+            elif error.failure.message != HAS_CHANGED:
                 raise
         attempts += 1
         if not session.connected or (attempts >= _ATTEMPTS_MIN and clock.monotonic_ms() >= ends_ms):
@@ -143,10 +146,11 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
         size, builder = len(members), built_trees.builder_of(session)
         assert builder is not None, "the feature level has one"
         adoption = await built_trees.of_members(session, builder, key, kind, members, found)
+        await moves.claim_target(session, key)  # A large tree takes longer than a claim is kept.
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:
-            if error.failure.message == HAS_CHANGED:
+            if error.failure.message in (HAS_CHANGED, CLAIM_LAPSED):
                 builder.discard(session.store.pages(*key).key, adoption)
             raise
         return size
@@ -173,9 +177,8 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
     if not changes or edit.takes_turn or takes_turn((changes[0],)):
-        # This changes nothing. But a write that begins with it takes the key's turn at the node that holds the claim,
-        # and has W replicas store what was read. One that began with `REMOVE_SEEN` would count as the end of a move,
-        # which needs the first region.
+        # This changes nothing. But a write that begins with it takes the key's turn, and has W replicas store what was
+        # read. One that began with `REMOVE_SEEN` would count as the end of a move, which needs the first region.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
     # Even without changes, the write restarts the bucket's `ttl`. A key that was created since keeps its lifetime.

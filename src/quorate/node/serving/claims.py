@@ -8,7 +8,8 @@ holds back other coordinators, and changes of a string's lifetime.
 The source's claim is refused without a turn. Its reply has the clock of a record that includes all earlier takes, and
 the move must read at least that.
 
-A …STORE into one of its sources claims its key as a target (`data.types.in_place`).
+A …STORE into one of its sources claims its key as a target (`data.types.in_place`). Its write names the claim, and is
+refused if that has lapsed. While the write runs, the claim does not lapse.
 
 Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
 
@@ -48,7 +49,7 @@ from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import Failure, PutReply, PutRequest, PutResult
 from quorate.core.sums import require_room_for_marks
-from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, may_drain, takes_data
+from quorate.core.turns import CLAIM_LAPSED, FIRST_REGION_ROUND_TRIPS, TURNS_LEVEL, may_drain, takes_data
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import run
 from quorate.node.serving.first_region import FirstRegionTurn
@@ -71,6 +72,7 @@ _STORE_IN_FIRST_REGION: Final = -1
 
 _BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
 _NOT_STORED: Final = Failure("unavailable", "the first region has not stored the new key")
+_LAPSED: Final = Failure("caller", CLAIM_LAPSED)
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
@@ -87,14 +89,14 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     """True if all nodes send `request` to the first usable replica, even if it is slow.
 
     Nodes disagree on which replica is slow. Two coordinators would wait for each other's turns, and below feature level
-    3 they could grant a claim twice or pop a member twice. The write of a store would wait for its own claim.
+    3 they could grant a claim twice or pop a member twice. The write of a store would not find its claim.
     """
     changes = request.changes
     if not changes:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
-    is_store = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
-    return is_pop or is_store or keeps_lifetime(changes) or is_claim(request)
+    is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
+    return is_pop or is_guard or request.claim != 0 or keeps_lifetime(changes) or is_claim(request)
 
 
 def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
@@ -118,7 +120,7 @@ class _Claim:
         self.is_source = is_source
         self.since_ms = since_ms
         self.turns = turns
-        self.holds_ms = HOLD_MS
+        self.holds_ms: float = HOLD_MS
 
 
 class Claims:
@@ -199,6 +201,9 @@ class Claims:
             else:
                 reply(_NO)
             return True
+        if request.claim and (claim is None or claim.token != request.claim):
+            reply(_LAPSED)
+            return True
         if claim is not None and not is_held and _conflicts(request, claim):
             if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + claim.holds_ms:
                 reply(_WAIT)
@@ -208,6 +213,17 @@ class Claims:
             return False
         self._grant(key, request, w, timeout_ms, reply)
         return True
+
+    def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
+        """The `reply` for a write that names the key's claim. Other claims wait for it, and then for the release."""
+        claim, clock = self._claims[key], self._coordinator.ports.clock
+
+        def on_result(result: PutResult | Failure) -> None:
+            claim.holds_ms = clock.monotonic_ms() - claim.since_ms + HOLD_MS
+            reply(result)
+
+        claim.holds_ms = clock.monotonic_ms() - claim.since_ms + timeout_ms
+        return on_result
 
     def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
         coordinator, change = self._coordinator, request.changes[0]

@@ -472,6 +472,8 @@ class Coordinator:
         key, changes = storage_key(partition, request.bucket, request.key), request.changes
         if changes and self.claims.intercepts(key, request, w, timeout_ms, reply):
             return
+        if changes and request.claim:
+            reply = self.claims.holding(key, timeout_ms, reply)
         witnesses = None
         if changes or request.delete or request.ttl_ms > 0 or request.expiry_ms:
             witnesses = self.witnesses(request, bucket, placement, key, w)

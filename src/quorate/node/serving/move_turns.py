@@ -30,6 +30,7 @@ class MoveTurns:
     async def take(self, is_source: bool, left_ms: Callable[[], int]) -> Failure | None:
         """The target is only written, so it can do without a majority."""
         coordinator, own = self._coordinator, self.own
+        own.is_target = not is_source
         if is_source and coordinator.view.placement_of(self._key).first_sides:
             self._first = FirstRegionTurn(coordinator, self._key, self._hold_ms)
             refusal = await self._first.take(left_ms())

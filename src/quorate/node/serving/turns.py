@@ -112,6 +112,7 @@ class Turns:
             return TurnReply(number, _FENCED)  # It would refuse the write.
         now_ms = coordinator.ports.clock.monotonic_ms()
         asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
+        asked.is_target = message.is_target
         may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(coordinator.view.other_numbers)
         round_trip_ms = coordinator.peers.patience_ms((member,))
         if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
@@ -166,6 +167,8 @@ class Turn:
         """An earlier turn may have left a take in doubt (`core.takes`)."""
         self.is_in_doubt = False
         """This one may, if it ends now."""
+        self.is_target = False
+        """As `Grant.is_target`."""
         self._coordinator = coordinator
         self._key = key
         self._kind = kind
@@ -235,7 +238,9 @@ class Turn:
         self._until = min(time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked = members
-        message = TurnAsk(self._id, self._hold_ms, self._version, self._key, self._kind, self._since_ms, self._until)
+        message = TurnAsk(
+            self._id, self._hold_ms, self._version, self._key, self._kind, self._since_ms, self._until, self.is_target
+        )
         self._awaited = [member for member in members if member == own or peers.send(member, message)]
         if own in members:
             self._note(own, coordinator.turns.answer(own, message))
